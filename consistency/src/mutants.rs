@@ -1297,7 +1297,7 @@ rules! {
     SiteAssumesLastKeyspace: Simulator;
     /// Of several possible predecessors of a restored keyspace, a site considers only the newest.
     SiteTrustsNewestSource: Simulator;
-    /// A site does not notice that it has missed a restore in the same cluster.
+    /// A site ignores the earlier restores of a restored keyspace, which it may have missed.
     SiteIgnoresMissedRestore: Simulator;
     /// A site uploads into a new keyspace before its restore has begun.
     SiteUploadsBeforeRestore: Simulator;

@@ -46,12 +46,14 @@ pub use self::host::{
     DownloadHost, Format, HubHost, Placement, RecordHost, SiteStore, UploadHost, UploadProgress,
 };
 pub use self::kept::KeptPage;
-pub use self::keyspace::{RestoreRecord, awaiting_restore, combined, is_unrestored_for};
+pub use self::keyspace::{
+    RestoreRecord, awaiting_restore, combined, is_unrestored_for, recorded_chain,
+};
 pub use self::lineage::{Ack, Epoch, Lineage};
 pub use self::messages::{
-    Content, Description, DownloadReply, DownloadRequest, HubKeyspace, KeyspaceLink,
-    KeyspaceOrigin, Page, Report, SiteCounter, SiteRow, SiteStatus, UploadPosition, UploadRequest,
-    atomic_groups, keyed,
+    Content, Description, DownloadReply, DownloadRequest, EarlierRestore, HubKeyspace,
+    KeyspaceLink, KeyspaceOrigin, Page, Report, SiteCounter, SiteRow, SiteStatus, UploadPosition,
+    UploadRequest, atomic_groups, keyed,
 };
 pub use self::outbox::{HeldPage, Lane, Outbox};
 pub use self::record::{LastPage, PINS_MAX, UploadRecord, change_record};

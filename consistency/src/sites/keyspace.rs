@@ -1,7 +1,10 @@
 //! Identifies a hub's keyspace, so that a site notices when the keyspace was replaced, and knows whether it was restored.
 
-use super::messages::{HubKeyspace, KeyspaceOrigin};
+use super::messages::{EarlierRestore, HubKeyspace, KeyspaceOrigin};
 use crate::mutants::{Mutant, Rules};
+
+/// The most earlier restores in a record. It bounds the size of the configuration, which has a record for each keyspace.
+const EARLIER_RESTORES_MAX: usize = 4;
 
 /// The record of a restore into one keyspace or part. `KeyspaceRestore` in the protobuf files documents its fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -11,6 +14,37 @@ pub struct RestoreRecord {
     pub keyspace: String,
     pub to_ms: u64,
     pub finished_ms: u64,
+    pub earlier: Vec<EarlierRestore>,
+}
+
+/// The earlier restores, newest first, as the record of a restore to the time `to_ms` stores them.
+pub fn recorded_chain(mut to_ms: u64, mut earlier: Vec<EarlierRestore>) -> Vec<EarlierRestore> {
+    for restore in &mut earlier {
+        // A backup from before the end of a restore may lack any of its rows.
+        if !(1..=to_ms).contains(&restore.finished_ms) {
+            restore.to_ms = 0;
+        }
+        to_ms = restore.to_ms;
+    }
+    if earlier.len() > EARLIER_RESTORES_MAX {
+        earlier.truncate(EARLIER_RESTORES_MAX);
+        // The omitted restores may have lost any write, so the chain ends with an unknown keyspace.
+        let oldest = &mut earlier[EARLIER_RESTORES_MAX - 1];
+        (oldest.keyspace, oldest.to_ms) = (String::new(), 0);
+    }
+    earlier
+}
+
+/// Adds the earlier restores of a part to those of the other parts. Returns false if the parts have different histories.
+fn merge_chain(merged: &mut [EarlierRestore], name: &str, part: &[EarlierRestore]) -> bool {
+    for (all, own) in merged.iter_mut().zip(part) {
+        all.to_ms = all.to_ms.min(own.to_ms);
+        all.finished_ms = all.finished_ms.max(own.finished_ms);
+        if own.keyspace != name || own.cluster != all.cluster {
+            all.keyspace.clear();
+        }
+    }
+    merged.len() == part.len()
 }
 
 /// The reason why a site does not use a keyspace that has replaced the one it knows.
@@ -55,10 +89,13 @@ pub fn combined(
             keyspace.origin = KeyspaceOrigin::Restored;
             keyspace.predecessor.clone_from(&record.cluster);
             keyspace.restored_to_ms = record.to_ms;
+            keyspace.earlier.clone_from(&record.earlier);
         }
         keyspace.restored_to_ms = keyspace.restored_to_ms.min(record.to_ms);
-        if record.keyspace != *name || record.cluster != keyspace.predecessor {
+        let is_alike = merge_chain(&mut keyspace.earlier, name, &record.earlier);
+        if !is_alike || record.keyspace != *name || record.cluster != keyspace.predecessor {
             keyspace.predecessor.clear();
+            keyspace.earlier.clear();
         }
     }
     Some(keyspace)
@@ -67,6 +104,58 @@ pub fn combined(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn chain(keyspace: &str, times: &[(u64, u64)]) -> Vec<EarlierRestore> {
+        let restore = |&(to_ms, finished_ms): &(u64, u64)| EarlierRestore {
+            cluster: "older".to_owned(),
+            keyspace: keyspace.to_owned(),
+            to_ms,
+            finished_ms,
+        };
+        times.iter().map(restore).collect()
+    }
+
+    #[test]
+    fn recorded_chain_is_bounded_and_promises_only_rows_that_were_backed_up() {
+        let times = [(80, 90), (60, 70), (40, 50), (20, 30), (5, 10)];
+        let recorded = |to_ms, times: &[(u64, u64)]| recorded_chain(to_ms, chain("users", times));
+        assert_eq!(recorded(90, &times[..4]), chain("users", &times[..4]));
+        assert_eq!(
+            recorded(89, &times[..2]),
+            chain("users", &[(0, 90), (0, 70)])
+        );
+        assert_eq!(recorded(90, &[(80, 0)]), chain("users", &[(0, 0)]));
+        let expected = [chain("users", &times[..3]), chain("", &[(0, 30)])].concat();
+        assert_eq!(recorded(90, &times), expected);
+        assert_eq!(recorded_chain(90, expected.clone()), expected);
+    }
+
+    #[test]
+    fn hub_keyspace_has_the_earlier_restores_that_all_of_its_parts_share() {
+        let record = |keyspace: &str, earlier| RestoreRecord {
+            id: 1,
+            cluster: "old".to_owned(),
+            keyspace: keyspace.to_owned(),
+            to_ms: 50,
+            finished_ms: 60,
+            earlier,
+        };
+        let with = |part| {
+            let parent = record("users", chain("users", &[(10, 20)]));
+            let records = [("users", Some(parent)), ("de", Some(record("de", part)))];
+            let keyspace = combined(7, &records, Rules::default()).unwrap();
+            (keyspace.predecessor.is_empty(), keyspace.earlier)
+        };
+        assert_eq!(
+            with(chain("de", &[(8, 25)])),
+            (false, chain("users", &[(8, 25)]))
+        );
+        assert_eq!(
+            with(chain("fr", &[(10, 20)])),
+            (false, chain("", &[(10, 20)]))
+        );
+        assert_eq!(with(Vec::new()), (true, Vec::new()));
+    }
 
     #[test]
     fn hub_keyspace_is_restored_once_all_of_its_parts_are() {
@@ -77,6 +166,7 @@ mod tests {
                 keyspace: keyspace.to_owned(),
                 to_ms,
                 finished_ms,
+                earlier: Vec::new(),
             })
         };
         let with = |parent, part| {

@@ -4,7 +4,7 @@
 //! The site sends the pages in order, also when it sends them again, so an epoch always has the pages up to some number: those that it was
 //! restored with, and those that it has acknowledged since. A restore record names a cluster and a time. That gives the number at which the
 //! restored keyspace ends, and the site sends the pages from there on again, with their original timestamps
-//! unless the hub's time has gone back.
+//! unless the hub's time has gone back. If the site has missed the restore of that cluster's keyspace, the record of that restore counts.
 //!
 //! In doubt, the site sends more. That can bring back a row that the hub had deleted, but does not lose a write.
 
@@ -28,8 +28,6 @@ pub struct Epoch {
     pub id: u64,
     /// A time by which the keyspace existed.
     pub since_ms: u64,
-    /// When the keyspace last applied a page.
-    pub until_ms: u64,
     /// The keyspace had the pages below this number from the start.
     pub base: u64,
     /// Whether the site has continued without a restore, so that one may still follow.
@@ -185,23 +183,28 @@ impl Lineage {
     }
 
     fn restored(&self, hub: Observed<'_>, keyspace: &HubKeyspace) -> Restored {
-        let (cluster, to_ms) = (hub.cluster, keyspace.restored_to_ms);
-        let is_of_predecessor = |it: &&Epoch| it.cluster == keyspace.predecessor;
+        let (mut cluster, mut to_ms) = (keyspace.predecessor.as_str(), keyspace.restored_to_ms);
+        // A keyspace that the site has never seen has only the pages that it was restored with.
+        for earlier in &keyspace.earlier {
+            let existed = earlier.finished_ms..=earlier.finished_ms.max(to_ms);
+            let is_its_epoch = |it: &Epoch| it.cluster == cluster && existed.contains(&it.since_ms);
+            let has_seen_it = earlier.finished_ms > 0 && self.epochs.iter().any(is_its_epoch);
+            if has_seen_it || hub.rules.broken(Mutant::SiteIgnoresMissedRestore) {
+                break;
+            }
+            cluster = match earlier.keyspace.is_empty() {
+                true => "",
+                false => earlier.cluster.as_str(),
+            };
+            to_ms = earlier.to_ms;
+        }
+        let is_of_predecessor = |it: &&Epoch| it.cluster == cluster;
         let mut sources: Vec<&Epoch> = self.epochs.iter().filter(is_of_predecessor).collect();
         // The later epochs remain, because a backup's time can be from before its keyspace existed.
         let replaced = sources.iter().rposition(|it| it.since_ms <= to_ms);
         sources.drain(..replaced.unwrap_or(0));
         if hub.rules.broken(Mutant::SiteTrustsNewestSource) {
             sources.drain(..sources.len().saturating_sub(1));
-        }
-        // The backup may be of a keyspace that was itself restored while the site was offline.
-        let mut own = self.epochs.iter().filter(|it| it.cluster == cluster);
-        let has_missed_one = keyspace.predecessor == cluster
-            && keyspace.previous_id != 0
-            && !own.any(|it| [0, keyspace.previous_id].contains(&it.id))
-            && sources.iter().all(|it| it.until_ms < to_ms);
-        if has_missed_one && !hub.rules.broken(Mutant::SiteIgnoresMissedRestore) {
-            sources.clear();
         }
         if hub.rules.broken(Mutant::SiteAssumesLastKeyspace) {
             sources = self.epochs.last().into_iter().collect();
@@ -219,7 +222,6 @@ impl Lineage {
             cluster: hub.cluster.to_owned(),
             id: hub.keyspace.map_or(0, |it| it.id),
             since_ms: hub.keyspace.map_or(hub.now_ms, |it| it.finished_ms),
-            until_ms: 0,
             base: self.next - self.lacking,
             is_resumed,
         });
@@ -288,11 +290,10 @@ impl Lineage {
     }
 
     /// Adds to a page's acknowledgments that the current epoch has applied it at this time.
-    pub(super) fn acknowledge(&mut self, acks: &mut Vec<Ack>, ms: u64) {
-        let Some(last) = self.epochs.last_mut() else {
+    pub(super) fn acknowledge(&self, acks: &mut Vec<Ack>, ms: u64) {
+        let Some(last) = self.epochs.last() else {
             return;
         };
-        last.until_ms = ms;
         if acks.iter().all(|it| it.epoch != last.number) {
             let epoch = last.number;
             acks.push(Ack { epoch, ms });

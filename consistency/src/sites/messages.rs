@@ -100,7 +100,16 @@ pub struct HubKeyspace {
     pub predecessor: String,
     pub restored_to_ms: u64,
     pub finished_ms: u64,
-    pub previous_id: u64,
+    pub earlier: Vec<EarlierRestore>,
+}
+
+/// A restore that the predecessor of a restored keyspace, or one of its own predecessors, had gone through.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct EarlierRestore {
+    pub cluster: String,
+    pub keyspace: String,
+    pub to_ms: u64,
+    pub finished_ms: u64,
 }
 
 /// What a hub node reports about itself and one keyspace.

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::indexes::SavedIndex;
+use crate::predecessor::SavedRestore;
 
 /// The version of every file in a backup.
 const FORMAT: u32 = 1;
@@ -85,6 +86,10 @@ pub struct Plan {
     /// The number of each keyspace, if the cluster has reported it. A keyspace that is purged and created again gets another number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keyspace_numbers: BTreeMap<String, u32>,
+    /// The restores of each keyspace that has been restored, newest first.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restores: BTreeMap<String, Vec<SavedRestore>>,
 }
 
 /// One keyspace of a backup.
@@ -228,6 +233,7 @@ impl Plan {
             indexes_error: None,
             started_ms: None,
             keyspace_numbers: BTreeMap::new(),
+            restores: BTreeMap::new(),
         }
     }
 

@@ -4,7 +4,8 @@
 //! is too early only causes repeated work, so an unknown time is recorded as 0.
 
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_proto::v1::KeyspaceRestore;
+use hansa_proto::v1::{EarlierRestore, KeyspaceInfo, KeyspaceRestore};
+use serde::{Deserialize, Serialize};
 
 use crate::format::Manifest;
 
@@ -19,7 +20,50 @@ pub const FIRST_CONFIGURATION: &str = "FIRST_CONFIGURATION";
 /// The cause of a `DAMAGED` for a shard that is lost. Other damaged shards can be salvaged.
 pub const KEYSPACE_LOST: &str = "KEYSPACE_LOST";
 
-/// The record for a restore into a keyspace whose current record is `existing`. A resumed restore keeps its ID.
+/// A restore that a keyspace had gone through before its backup. It has the fields of `EarlierRestore`.
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct SavedRestore {
+    cluster: String,
+    keyspace: String,
+    to_ms: u64,
+    finished_ms: u64,
+}
+
+impl SavedRestore {
+    /// The restores of a keyspace, newest first.
+    pub fn all_of(keyspace: &KeyspaceInfo) -> Vec<SavedRestore> {
+        // `hansa site resume` records the ID 0, and restores nothing.
+        let Some(record) = keyspace.restore.as_ref().filter(|it| it.id != 0) else {
+            return Vec::new();
+        };
+        let mut all = vec![SavedRestore {
+            cluster: record.cluster.clone(),
+            keyspace: record.keyspace.clone(),
+            to_ms: record.to_ms,
+            finished_ms: record.finished_ms,
+        }];
+        all.extend(record.earlier.iter().map(|it| SavedRestore {
+            cluster: it.cluster.clone(),
+            keyspace: it.keyspace.clone(),
+            to_ms: it.to_ms,
+            finished_ms: it.finished_ms,
+        }));
+        all
+    }
+
+    fn to_wire(&self) -> EarlierRestore {
+        EarlierRestore {
+            cluster: self.cluster.clone(),
+            keyspace: self.keyspace.clone(),
+            to_ms: self.to_ms,
+            finished_ms: self.finished_ms,
+        }
+    }
+}
+
+/// The record for a restore into a keyspace whose current record is `existing`. A resumed restore keeps its ID. `saved` has the
+/// predecessor's own restores.
 ///
 /// Returns `None` if a restore of the same predecessor has finished, because more of its rows are then ordinary changes.
 pub fn next_record(
@@ -27,6 +71,7 @@ pub fn next_record(
     cluster: &str,
     keyspace: &str,
     to_ms: u64,
+    saved: &[SavedRestore],
 ) -> Option<KeyspaceRestore> {
     match existing.filter(|it| it.cluster == cluster && it.keyspace == keyspace) {
         Some(earlier) if earlier.finished_ms > 0 => None,
@@ -37,6 +82,7 @@ pub fn next_record(
             keyspace: keyspace.to_owned(),
             to_ms,
             finished_ms: 0,
+            earlier: saved.iter().map(SavedRestore::to_wire).collect(),
         }),
     }
 }
@@ -61,14 +107,29 @@ mod tests {
 
     #[test]
     fn resumed_restore_keeps_its_id_and_a_repeated_one_records_nothing() {
-        let mut record = next_record(None, "old", "orders", 70).unwrap();
-        let resumed = next_record(Some(&record), "old", "orders", 70);
+        let mut record = next_record(None, "old", "orders", 70, &[]).unwrap();
+        let resumed = next_record(Some(&record), "old", "orders", 70, &[]);
         assert_eq!(resumed.as_ref(), Some(&record));
-        let other = next_record(Some(&record), "old", "orders", 60).unwrap();
+        let other = next_record(Some(&record), "old", "orders", 60, &[]).unwrap();
         assert_ne!(other.id, record.id);
         record.finished_ms = 90;
-        assert_eq!(next_record(Some(&record), "old", "orders", 60), None);
-        assert!(next_record(Some(&record), "older", "orders", 60).is_some());
+        assert_eq!(next_record(Some(&record), "old", "orders", 60, &[]), None);
+        assert!(next_record(Some(&record), "older", "orders", 60, &[]).is_some());
+    }
+
+    #[test]
+    fn record_carries_the_restores_of_its_predecessor() {
+        let mut keyspace = KeyspaceInfo::default();
+        for (cluster, to_ms) in [("a", 10), ("b", 20), ("c", 30)] {
+            let saved = SavedRestore::all_of(&keyspace);
+            keyspace.restore = next_record(None, cluster, "orders", to_ms, &saved);
+        }
+        let earlier = keyspace.restore.take().unwrap().earlier;
+        let chain: Vec<_> = earlier.iter().map(|it| (&*it.cluster, it.to_ms)).collect();
+        assert_eq!(chain, [("b", 20), ("a", 10)]);
+
+        keyspace.restore = Some(KeyspaceRestore::default());
+        assert!(SavedRestore::all_of(&keyspace).is_empty());
     }
 
     #[test]

@@ -47,12 +47,15 @@ impl Edge {
         self.restore_of(keyspace).filter(|it| it.id != RESUMED)
     }
 
-    /// The IDs of the other clusters from which keyspaces were restored. Omits a cluster while any restore from it is unfinished.
+    /// The IDs of the other clusters that keyspaces continue. Omits a cluster while any restore from it is unfinished.
     pub(crate) fn predecessor_clusters(&self) -> Vec<String> {
         let (names, mut finished) = (self.names(), BTreeMap::new());
         self.with_restores(|records| {
             for it in records.of_existing_keyspaces(&names) {
-                *finished.entry(it.cluster.clone()).or_insert(true) &= it.finished_ms > 0;
+                for predecessor in it.predecessors() {
+                    let cluster = predecessor.cluster.to_owned();
+                    *finished.entry(cluster).or_insert(true) &= it.finished_ms > 0;
+                }
             }
         });
         finished.retain(|id, is_finished| *is_finished && id != names.cluster_id());
@@ -140,19 +143,19 @@ fn requested_record(
     let is_name = |it: &str| {
         (1..=PREDECESSOR_NAME_BYTES_MAX).contains(&it.len()) && !it.contains(char::is_control)
     };
-    let is_valid = |it: &v1::KeyspaceRestore| is_name(&it.cluster) && is_name(&it.keyspace);
+    let is_valid_earlier = |it: &v1::EarlierRestore| {
+        is_name(&it.cluster) && (it.keyspace.is_empty() || is_name(&it.keyspace))
+    };
+    let is_valid = |it: &v1::KeyspaceRestore| {
+        is_name(&it.cluster) && is_name(&it.keyspace) && it.earlier.iter().all(is_valid_earlier)
+    };
     let Some(restore) = request.restore.filter(is_valid) else {
         let message = format!(
             "the predecessor is missing or invalid, so nothing was changed; set `cluster` and `keyspace` to names of 1 to \
-             {PREDECESSOR_NAME_BYTES_MAX} bytes"
+             {PREDECESSOR_NAME_BYTES_MAX} bytes, also in `earlier`"
         );
         return Err(Failure::invalid("restore", message));
     };
-    Ok(RestoreRecord {
-        id: restore.id,
-        cluster: restore.cluster,
-        keyspace: restore.keyspace,
-        to_ms: restore.to_ms,
-        finished_ms: if request.finished { now_ms } else { 0 },
-    })
+    let finished_ms = if request.finished { now_ms } else { 0 };
+    Ok(RestoreRecord::new(restore, finished_ms))
 }

@@ -194,7 +194,9 @@ impl Job {
     /// precede the end of the first job.
     pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<()> {
         for job in jobs.iter_mut().filter(|it| !it.is_complete()) {
-            let Some(restore) = predecessor::record_of(nodes, &job.target, &job.record) else {
+            let Some(restore) =
+                predecessor::record_of(nodes, &job.source, &job.target, &job.record)
+            else {
                 continue;
             };
             if !are_upgraded(nodes) || !predecessor::begin(nodes, &job.target, &restore).await? {
@@ -261,7 +263,7 @@ impl Job {
             record.basis = Some(basis);
             // Those files may be complete up to another time.
             if let Some(restore) = &mut self.restore
-                && let Some(current) = predecessor::record_of(nodes, target, record)
+                && let Some(current) = predecessor::record_of(nodes, &self.source, target, record)
             {
                 restore.to_ms = current.to_ms;
             }

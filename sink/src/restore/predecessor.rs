@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hansa_backup::predecessor::{FIRST_CONFIGURATION, next_record};
-use hansa_client::admin::KeyspaceRestore;
+use hansa_backup::predecessor::{FIRST_CONFIGURATION, SavedRestore, next_record};
+use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore};
 use tokio::time::sleep;
 
 use super::calls::Caller;
@@ -25,7 +25,12 @@ fn existing<'a>(nodes: &'a Nodes, target: &str) -> Option<&'a KeyspaceRestore> {
 }
 
 /// The record of a restore that is about to write rows, unless an earlier restore of the same keyspace has finished.
-pub(super) fn record_of(nodes: &Nodes, target: &str, progress: &Record) -> Option<KeyspaceRestore> {
+pub(super) fn record_of(
+    nodes: &Nodes,
+    source: &KeyspaceInfo,
+    target: &str,
+    progress: &Record,
+) -> Option<KeyspaceRestore> {
     let Goal {
         cluster_id,
         keyspace,
@@ -33,7 +38,14 @@ pub(super) fn record_of(nodes: &Nodes, target: &str, progress: &Record) -> Optio
     } = &progress.goal;
     let missing = progress.basis.as_ref().map(|it| it.missing.as_slice());
     let to_ms = complete_ms(*time_ms, missing.unwrap_or_default());
-    next_record(existing(nodes, target), cluster_id, keyspace, to_ms)
+    let earlier = SavedRestore::all_of(source);
+    next_record(
+        existing(nodes, target),
+        cluster_id,
+        keyspace,
+        to_ms,
+        &earlier,
+    )
 }
 
 /// Records the start of a restore. Returns false if the cluster cannot store records.

@@ -43,7 +43,7 @@ async fn sinks_stop_for_an_unrelated_keyspace_and_start_again_after_a_restore() 
         cluster: "old".to_owned(),
         keyspace: "profiles".to_owned(),
         to_ms: 1000,
-        finished_ms: 0,
+        ..KeyspaceRestore::default()
     };
     let record = async |finished| {
         let call = admin.record_restore("profiles", &restore, finished);

@@ -1,6 +1,7 @@
 //! Tests of the decisions after a restore. The simulator's focus `sites` checks the same rules under random faults.
 
 use super::*;
+use crate::sites::EarlierRestore;
 
 fn created(id: u64) -> HubKeyspace {
     HubKeyspace {
@@ -17,7 +18,7 @@ fn restored(id: u64, predecessor: &str, to_ms: u64, finished_ms: u64) -> HubKeys
         predecessor: predecessor.to_owned(),
         restored_to_ms: to_ms,
         finished_ms,
-        previous_id: 0,
+        ..HubKeyspace::default()
     }
 }
 
@@ -100,15 +101,38 @@ fn lineage_follows_a_second_restore_from_either_keyspace() {
     assert!(lane.follow("a", &restored(3, "a", 150, 200)).is_empty());
 }
 
-#[test]
-fn lineage_resends_everything_and_warns_after_a_restore_that_it_has_missed() {
-    let in_place = HubKeyspace {
-        previous_id: 2,
-        ..restored(3, "a", 150, 200)
+/// The restore of a backup of keyspace 2, which was itself restored from the keyspace `name` of cluster `a`.
+fn second_restore(predecessor: &str, name: &str) -> HubKeyspace {
+    let first = EarlierRestore {
+        cluster: "a".to_owned(),
+        keyspace: name.to_owned(),
+        to_ms: 15,
+        finished_ms: 100,
     };
-    for (cluster, keyspace) in [("c", restored(3, "b", 150, 200)), ("a", in_place)] {
+    HubKeyspace {
+        earlier: vec![first],
+        ..restored(3, predecessor, 150, 200)
+    }
+}
+
+#[test]
+fn lineage_resends_what_a_missed_restore_has_lost() {
+    for (first, second) in [("a", "a"), ("a", "c"), ("b", "b"), ("b", "c")] {
+        let (mut lane, keyspace) = (Lane::new(), second_restore(first, "orders"));
+        let mut offline = lane.clone();
+        assert_eq!(offline.follow(second, &keyspace), [1, 2]);
+        assert_eq!(offline.0.notice(), "");
+
+        assert_eq!(lane.follow(first, &restored(2, "a", 15, 100)), [1, 2]);
+        assert!(lane.follow(second, &keyspace).is_empty());
+    }
+}
+
+#[test]
+fn lineage_resends_everything_and_warns_after_a_restore_of_an_unknown_keyspace() {
+    for keyspace in [restored(3, "b", 150, 200), second_restore("a", "")] {
         let mut lane = Lane::new();
-        assert_eq!(lane.follow(cluster, &keyspace), [0, 1, 2]);
+        assert_eq!(lane.follow("c", &keyspace), [0, 1, 2]);
         assert!(lane.0.notice().contains("may have returned"));
     }
 }

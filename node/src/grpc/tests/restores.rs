@@ -32,7 +32,7 @@ async fn record(node: &Running, cluster: &str, finished: bool) -> v1::KeyspaceRe
             cluster: cluster.into(),
             keyspace: "profiles".into(),
             to_ms: TO_MS,
-            finished_ms: 0,
+            ..v1::KeyspaceRestore::default()
         }),
         finished,
     };
@@ -160,4 +160,46 @@ async fn a_session_learns_once_that_a_lost_keyspace_was_restored_to_an_earlier_t
     read(&node, "profiles", covered).await.unwrap();
     read(&node, "stock", newer.clone()).await.unwrap();
     assert_lost_once(&node, newer).await;
+}
+
+#[tokio::test]
+async fn positions_from_before_a_missed_restore_learn_of_its_loss() {
+    let node = start().await;
+    let earlier = |cluster: &str, to_ms, finished_ms| v1::EarlierRestore {
+        cluster: cluster.into(),
+        keyspace: "profiles".into(),
+        to_ms,
+        finished_ms,
+    };
+    // Cluster `old` was restored from `older`, and then restored the keyspace in place.
+    let request = v1::RecordRestoreRequest {
+        keyspace: "profiles".into(),
+        restore: Some(v1::KeyspaceRestore {
+            id: 7,
+            cluster: "old".into(),
+            keyspace: "profiles".into(),
+            to_ms: TO_MS + 30,
+            finished_ms: 0,
+            earlier: vec![
+                earlier("old", TO_MS - 10, TO_MS + 10),
+                earlier("older", TO_MS - 40, TO_MS - 20),
+            ],
+        }),
+        finished: true,
+    };
+    let mut admin = AdminClient::new(channel(node.clients).await);
+    admin.record_restore(request).await.unwrap();
+    assert_eq!(node.edge.predecessor_clusters(), ["old", "older"]);
+
+    for (cluster, to_ms) in [("old", TO_MS - 10), ("older", TO_MS - 40)] {
+        let failure = changes(&node, cursor(cluster, 99)).await.unwrap_err();
+        assert_eq!(failure.into_error(Hlc::ZERO).restored_to_ms, Some(to_ms));
+        read(&node, "profiles", token(cluster, to_ms))
+            .await
+            .unwrap();
+        assert_lost_once(&node, token(cluster, to_ms + 1)).await;
+    }
+    read(&node, "profiles", token("old", TO_MS + 20))
+        .await
+        .unwrap();
 }

@@ -2,7 +2,7 @@
 //!
 //! | Position | Result |
 //! | --- | --- |
-//! | A cursor of the predecessor | `CURSOR_TOO_OLD`, on which a copy restarts with the existing rows |
+//! | A cursor of a predecessor | `CURSOR_TOO_OLD`, on which a copy restarts with the existing rows |
 //! | The existing rows, while the restore runs | A temporary error, so that a partial listing does not replace a copy |
 //! | A cursor of this keyspace | No error. The restored rows arrive as changes. |
 
@@ -10,9 +10,9 @@ use hansa_consistency::changes::{Cursor, CursorError};
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::session::TokenError;
 use hansa_consistency::unstable::Reason;
-use hansa_proto::v1;
 
-use super::restored_time;
+use super::records::Predecessor;
+use super::{RESUMED, restored_time};
 use crate::failure::Failure;
 use crate::service::Edge;
 
@@ -24,45 +24,49 @@ impl Edge {
         cursor: &[u8],
         error: &CursorError,
     ) -> Failure {
-        let restore = self.restore_of_rows(keyspace);
-        let Some(restore) = restore.filter(|it| self.is_of_predecessor(it, cursor, error)) else {
+        let to_ms = self.with_restores(|records| {
+            let record = records.get(keyspace).filter(|it| it.id != RESUMED)?;
+            let mut all = record.predecessors().into_iter();
+            let issuer = all.find(|it| self.is_of_predecessor(*it, cursor, error))?;
+            Some(issuer.to_ms)
+        });
+        let Some(to_ms) = to_ms else {
             return Failure::cursor(error);
         };
         let message = format!(
             "the cursor is from before keyspace `{}` was restored to {}, and later changes may be missing from the keyspace; start again \
              from the existing rows, and remove every other row from your copy",
             self.names().keyspace_name(keyspace),
-            restored_time(restore.to_ms)
+            restored_time(to_ms)
         );
-        Failure::cursor_before_restore(message, restore.to_ms)
+        Failure::cursor_before_restore(message, to_ms)
     }
 
     fn is_of_predecessor(
         &self,
-        restore: &v1::KeyspaceRestore,
+        predecessor: Predecessor<'_>,
         cursor: &[u8],
         error: &CursorError,
     ) -> bool {
         let (names, Some(named)) = (self.names(), Cursor::keyspace_of(cursor)) else {
             return false;
         };
-        match error {
+        let may_be_its_keyspace = match error {
             // The predecessor's keyspace numbers are unknown, so any cursor of its cluster counts.
-            CursorError::Token(TokenError::OtherCluster) => {
-                let of = (ClusterId::of(&restore.cluster), named);
-                matches!(
-                    Cursor::decode(of, self.driver.now(), cursor),
-                    Ok(_) | Err(CursorError::Token(TokenError::FromFuture(_)))
-                )
-            }
+            CursorError::Token(TokenError::OtherCluster) => true,
             // The cluster forgets the names of purged keyspaces, so any keyspace that no longer exists counts.
             CursorError::OtherKeyspace => {
                 let existing = names.named_keyspaces().find(|(id, _)| *id == named);
-                restore.cluster == names.cluster_id()
-                    && existing.is_none_or(|(_, it)| it.name == restore.keyspace)
+                existing.is_none_or(|(_, it)| it.name == predecessor.keyspace)
             }
             CursorError::Token(_) => false,
-        }
+        };
+        let of = (ClusterId::of(predecessor.cluster), named);
+        may_be_its_keyspace
+            && match Cursor::decode(of, self.driver.now(), cursor) {
+                Ok(it) => it.times.newest().ms() >= predecessor.since_ms,
+                Err(error) => matches!(error, CursorError::Token(TokenError::FromFuture(_))),
+            }
     }
 
     /// Fails with a temporary error if a listing of the existing rows could miss rows that are still being restored.

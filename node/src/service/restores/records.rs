@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::sites::{EarlierRestore, recorded_chain};
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
@@ -24,17 +25,97 @@ pub(in crate::service) struct RestoreRecord {
     pub(super) keyspace: String,
     pub(super) to_ms: u64,
     pub(super) finished_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<StoredEarlierRestore>,
+}
+
+/// The fields of `EarlierRestore`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct StoredEarlierRestore {
+    cluster: String,
+    keyspace: String,
+    to_ms: u64,
+    finished_ms: u64,
+}
+
+/// A keyspace that a restored keyspace continues, directly or through other restores.
+#[derive(Clone, Copy)]
+pub(super) struct Predecessor<'a> {
+    pub(super) cluster: &'a str,
+    pub(super) keyspace: &'a str,
+    /// Its later writes may be missing.
+    pub(super) to_ms: u64,
+    /// An earlier position of its cluster belongs to the keyspace that it has replaced there.
+    pub(super) since_ms: u64,
 }
 
 impl RestoreRecord {
+    pub(super) fn new(restore: v1::KeyspaceRestore, finished_ms: u64) -> RestoreRecord {
+        let requested = restore.earlier.into_iter().map(|it| EarlierRestore {
+            cluster: it.cluster,
+            keyspace: it.keyspace,
+            to_ms: it.to_ms,
+            finished_ms: it.finished_ms,
+        });
+        let recorded = recorded_chain(restore.to_ms, requested.collect());
+        let stored = recorded.into_iter().map(|it| StoredEarlierRestore {
+            cluster: it.cluster,
+            keyspace: it.keyspace,
+            to_ms: it.to_ms,
+            finished_ms: it.finished_ms,
+        });
+        RestoreRecord {
+            id: restore.id,
+            cluster: restore.cluster,
+            keyspace: restore.keyspace,
+            to_ms: restore.to_ms,
+            finished_ms,
+            earlier: stored.collect(),
+        }
+    }
+
     pub(super) fn to_wire(&self) -> v1::KeyspaceRestore {
+        let earlier = self.earlier.iter().map(|it| v1::EarlierRestore {
+            cluster: it.cluster.clone(),
+            keyspace: it.keyspace.clone(),
+            to_ms: it.to_ms,
+            finished_ms: it.finished_ms,
+        });
         v1::KeyspaceRestore {
             id: self.id,
             cluster: self.cluster.clone(),
             keyspace: self.keyspace.clone(),
             to_ms: self.to_ms,
             finished_ms: self.finished_ms,
+            earlier: earlier.collect(),
         }
+    }
+
+    /// The predecessor and its own predecessors, newest first.
+    pub(super) fn predecessors(&self) -> Vec<Predecessor<'_>> {
+        let mut all = Vec::new();
+        let mut current = Predecessor {
+            cluster: &self.cluster,
+            keyspace: &self.keyspace,
+            to_ms: self.to_ms,
+            since_ms: 0,
+        };
+        for restore in &self.earlier {
+            current.since_ms = match restore.finished_ms {
+                _ if restore.cluster != current.cluster => 0,
+                0 => u64::MAX,
+                ms => ms,
+            };
+            all.push(current);
+            current = Predecessor {
+                cluster: &restore.cluster,
+                keyspace: &restore.keyspace,
+                to_ms: restore.to_ms,
+                since_ms: 0,
+            };
+        }
+        all.push(current);
+        all
     }
 }
 
@@ -83,6 +164,12 @@ mod tests {
             keyspace: "orders".to_owned(),
             to_ms: 5,
             finished_ms,
+            earlier: vec![StoredEarlierRestore {
+                cluster: "older".to_owned(),
+                keyspace: "orders".to_owned(),
+                to_ms: 2,
+                finished_ms: 3,
+            }],
         };
         let (mut records, keyspace) = (RestoreRecords::default(), KeyspaceId(3));
         for (new, is_change, expected) in [

@@ -12,7 +12,7 @@ use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::session::{Context, SessionToken, TokenError};
 use hansa_consistency::unstable::{Reason, Refusal};
 
-use super::records::{RestoreRecord, RestoreRecords};
+use super::records::{Predecessor, RestoreRecords};
 use super::{RESUMED, restored_time};
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -50,17 +50,30 @@ fn check_own_session(
     mut context: Context,
 ) -> Result<(), Failure> {
     let seen_ms = context.newest().ms();
-    let Some(record) = records.get(keyspace).filter(|it| {
-        it.id != RESUMED
-            && it.to_ms < seen_ms
-            && seen_ms < it.finished_ms
-            && it.cluster == names.cluster_id()
+    let record = records.get(keyspace);
+    let Some(record) = record.filter(|it| it.id != RESUMED && seen_ms < it.finished_ms) else {
+        return Ok(());
+    };
+    let seen = record.predecessors().into_iter().find(|it| {
+        it.cluster == names.cluster_id()
             && it.keyspace == names.keyspace_name(keyspace)
-    }) else {
+            && it.since_ms <= seen_ms
+    });
+    let Some(lost) = seen.filter(|it| it.to_ms < seen_ms) else {
         return Ok(());
     };
     context.pass(Hlc::from_ms(record.finished_ms));
-    Err(session_lost(names, context, record))
+    Err(session_lost(names, context, lost.to_ms))
+}
+
+/// The time of a token, if the token belongs to this predecessor.
+fn time_seen_in(predecessor: Predecessor<'_>, now: Now, token: &Bytes) -> Option<u64> {
+    let seen_ms = match SessionToken::decode(ClusterId::of(predecessor.cluster), now, token) {
+        Ok(seen) => seen.newest().ms(),
+        Err(TokenError::FromFuture(_)) => u64::MAX,
+        Err(_) => return None,
+    };
+    (predecessor.since_ms <= seen_ms).then_some(seen_ms)
 }
 
 fn replace_token(
@@ -72,23 +85,23 @@ fn replace_token(
     // An empty token would not replace the old one in a client. A time alone makes no replica wait.
     let (mut context, mut missing) = (Context::new(), None);
     for record in records.of_existing_keyspaces(names) {
-        let seen_ms = match SessionToken::decode(ClusterId::of(&record.cluster), now, token) {
-            Ok(seen) => seen.newest().ms(),
-            Err(TokenError::FromFuture(_)) => u64::MAX,
-            Err(_) => continue,
+        let mut all = record.predecessors().into_iter();
+        let seen = all.find_map(|it| Some((it, time_seen_in(it, now, token)?)));
+        let Some((predecessor, seen_ms)) = seen else {
+            continue;
         };
         if record.finished_ms == 0 {
             let message = format!(
                 "the session began in cluster `{}`, whose data is still being restored; retry when the restore has finished",
-                record.cluster
+                predecessor.cluster
             );
             return Err(Failure::rejected(Reason::SessionUnavailable, message));
         }
         context.pass(Hlc::from_ms(record.finished_ms));
-        missing = missing.or((record.to_ms < seen_ms).then_some(record));
+        missing = missing.or((predecessor.to_ms < seen_ms).then_some(predecessor.to_ms));
     }
-    if let Some(record) = missing {
-        return Err(session_lost(names, context, record));
+    if let Some(to_ms) = missing {
+        return Err(session_lost(names, context, to_ms));
     }
     if !context.is_empty() {
         *token = SessionToken::encode(names.cluster(), &context);
@@ -97,11 +110,11 @@ fn replace_token(
 }
 
 /// The session continues with `context`.
-fn session_lost(names: &Names, context: Context, record: &RestoreRecord) -> Failure {
+fn session_lost(names: &Names, context: Context, to_ms: u64) -> Failure {
     let message = format!(
         "data was restored to {}, and this session may have seen later writes; read any data that you depend on again. This error is \
          reported once, and the session remains usable",
-        restored_time(record.to_ms)
+        restored_time(to_ms)
     );
     let mut refusal = Refusal::not_applied(Reason::SessionLost, message);
     refusal.context = context;

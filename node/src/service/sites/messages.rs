@@ -82,14 +82,26 @@ mirror!(
 mirror!(
     v1::HubKeyspace,
     sites::HubKeyspace,
-    [id, predecessor, restored_to_ms, finished_ms, previous_id],
-    [origin]
+    [id, predecessor, restored_to_ms, finished_ms],
+    [origin, earlier]
+);
+mirror!(
+    v1::EarlierHubRestore,
+    sites::EarlierRestore,
+    [cluster, keyspace, to_ms, finished_ms],
+    []
+);
+mirror!(
+    v1::EarlierRestore,
+    sites::EarlierRestore,
+    [cluster, keyspace, to_ms, finished_ms],
+    []
 );
 mirror!(
     v1::KeyspaceRestore,
     sites::RestoreRecord,
     [id, cluster, keyspace, to_ms, finished_ms],
-    []
+    [earlier]
 );
 mirror!(
     v1::DownloadReply,

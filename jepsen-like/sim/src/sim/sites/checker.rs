@@ -5,7 +5,6 @@
 //! - A deleted row can return with the repeat of a page that the hub had not finished.
 //! - The rows of a page can be written twice if its grant is withdrawn before the hub has finished it.
 //! - After a restore, a deleted row can return if its page was not acknowledged, or if the site cannot identify the predecessor.
-//! - A site can miss a restore within a cluster, if it cannot tell that cluster's keyspaces apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -76,8 +75,6 @@ pub(super) struct Checker {
     /// The puts that may take effect again after a restore: all up to a time, and some others.
     may_return_until: u64,
     may_return: BTreeSet<u64>,
-    /// Whether the site has followed a restore whose predecessor it could mistake.
-    may_lose: bool,
 }
 
 impl Checker {
@@ -219,18 +216,13 @@ impl World {
             checker.may_return.extend(puts_of(pending));
         }
         let epochs = &lane.lineage.epochs;
-        let knows = |generation: u64| epochs.iter().any(|it| it.id == generation);
         let predecessor = restore.cluster.to_string();
         let newest = epochs.iter().rfind(|it| it.cluster == predecessor);
-        let has_missed_one = restore.cluster == hub.cluster && !knows(hub.previous);
         let is_identified =
             newest.is_some_and(|it| it.id == restore.source && it.since_ms <= restore.to_ms);
-        if has_missed_one || !is_identified {
+        if !is_identified {
             checker.may_return_until = self.now;
         }
-        let can_notice = newest.is_none()
-            || (has_missed_one && epochs.iter().all(|it| it.until_ms < restore.to_ms));
-        checker.may_lose |= !knows(restore.source) && !can_notice;
     }
 
     /// Checks that each counter is the sum of the totals that have arrived.
@@ -253,7 +245,7 @@ impl World {
             .lanes
             .values()
             .any(|it| !it.lineage.notice().is_empty());
-        if warns || self.checker.may_lose {
+        if warns {
             return;
         }
         for (key, totals) in &site.totals {

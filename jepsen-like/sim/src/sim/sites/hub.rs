@@ -9,16 +9,16 @@ use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::sites::{
-    Description, HubHost, HubKeyspace, HubVersion, KeyspaceLink, KeyspaceOrigin, Placement,
+    Description, EarlierRestore, HubHost, HubKeyspace, HubVersion, KeyspaceLink, Placement,
     RecordHost, RestoreRecord, SiteStatus, UploadRecord, UploadRequest, apply_page, combined,
-    is_unrestored_for,
+    is_unrestored_for, recorded_chain,
 };
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 
 use super::checker::Arrivals;
-use super::world::{Error, POINTS, SITE, Shared, World, key_of};
+use super::world::{Error, ORDERS, POINTS, SITE, Shared, World, key_of};
 
 /// The time limit for applying a page.
 pub(super) const DEADLINE: u64 = 30;
@@ -41,8 +41,6 @@ pub(super) struct Identity {
     /// Counts the replacements, from 1. It is also the keyspaces' ID.
     pub(super) generation: u64,
     pub(super) cluster: u64,
-    /// The previous generation in this cluster, or 0.
-    pub(super) previous: u64,
     pub(super) restore: Option<Restore>,
 }
 
@@ -59,22 +57,6 @@ impl Identity {
     pub(super) fn awaits_restore(self) -> bool {
         self.generation > 1 && self.restore.is_none_or(|it| it.finished_ms == 0)
     }
-
-    /// Describes a keyspace, unless its restore is in progress.
-    pub(super) fn keyspace(self, name: &str, rules: Rules) -> Option<HubKeyspace> {
-        let record = self.restore.map(|it| RestoreRecord {
-            id: self.generation,
-            cluster: it.cluster.to_string(),
-            keyspace: name.to_owned(),
-            to_ms: it.to_ms,
-            finished_ms: it.finished_ms,
-        });
-        let mut keyspace = combined(self.generation, &[(name, record)], rules)?;
-        if keyspace.origin == KeyspaceOrigin::Restored {
-            keyspace.previous_id = self.previous;
-        }
-        Some(keyspace)
-    }
 }
 
 /// Everything that a backup contains.
@@ -84,6 +66,8 @@ pub(super) struct Data {
     pub(super) registers: BTreeMap<u8, (State, u64)>,
     pub(super) counters: BTreeMap<u8, State>,
     pub(super) arrivals: Arrivals,
+    /// The restores before the newest one. In a backup, the newest one is included. They name [`ORDERS`], but concern all keyspaces.
+    restores: Vec<EarlierRestore>,
 }
 
 #[derive(Default)]
@@ -111,6 +95,23 @@ impl Hub {
             identity,
             ..Hub::default()
         }
+    }
+
+    /// Describes a keyspace, unless its restore is in progress.
+    fn keyspace(&self, name: &str, rules: Rules) -> Option<HubKeyspace> {
+        let renamed = |it: &EarlierRestore| EarlierRestore {
+            keyspace: it.keyspace.replace(ORDERS.1, name),
+            ..it.clone()
+        };
+        let record = self.identity.restore.map(|it| RestoreRecord {
+            id: self.identity.generation,
+            cluster: it.cluster.to_string(),
+            keyspace: name.to_owned(),
+            to_ms: it.to_ms,
+            finished_ms: it.finished_ms,
+            earlier: self.data.restores.iter().map(renamed).collect(),
+        });
+        combined(self.identity.generation, &[(name, record)], rules)
     }
 
     pub(super) fn value(&self, key: u8) -> Option<&Bytes> {
@@ -189,6 +190,15 @@ impl World {
         let mut data = self.hub.data.clone();
         data.registers
             .retain(|_, it| it.0.bytes().is_some() || it.1 >= to_ms);
+        if let Some(own) = identity.restore {
+            let own = EarlierRestore {
+                cluster: own.cluster.to_string(),
+                keyspace: ORDERS.1.to_owned(),
+                to_ms: own.to_ms,
+                finished_ms: own.finished_ms,
+            };
+            data.restores.insert(0, own);
+        }
         let restore = Restore {
             source: identity.generation,
             cluster: identity.cluster,
@@ -205,14 +215,10 @@ impl World {
         }
         let (old, is_in_place) = (self.hub.identity, self.random.chance(500));
         let generation = old.generation + 1;
-        let (cluster, previous) = match is_in_place {
-            true => (old.cluster, old.generation),
-            false => (generation, 0),
-        };
+        let cluster = if is_in_place { old.cluster } else { generation };
         self.hub.identity = Identity {
             generation,
             cluster,
-            previous,
             restore: None,
         };
         self.hub.data = Data::default();
@@ -238,6 +244,7 @@ impl World {
             return;
         };
         data.arrivals.restore_to(restore.to_ms);
+        data.restores = recorded_chain(restore.to_ms, data.restores);
         (self.hub.identity.restore, self.hub.data) = (Some(restore), data);
         self.note(format_args!(
             "generation {} is restored to {}",
@@ -250,7 +257,8 @@ impl World {
         let (identity, is_lagging) = (self.hub.identity, self.random.chance(500));
         let granted = (0..self.keys).filter(|it| self.hub.is_granted(*it, is_lagging));
         let uploads = granted.map(|it| Bytes::from(vec![it])).collect();
-        let described = identity
+        let described = self
+            .hub
             .keyspace(keyspace, self.rules)
             .filter(|_| !keyspace.is_empty());
         Description {
@@ -418,7 +426,7 @@ impl HubHost for Handler {
         }
         let keyspace = self
             .world
-            .with(|it| it.hub.identity.keyspace(&request.page.keyspace, it.rules));
+            .with(|it| it.hub.keyspace(&request.page.keyspace, it.rules));
         let usable = keyspace.filter(|it| !is_unrestored_for(it, request.hub_keyspace_id));
         usable.map(Some).ok_or(Error::Failed)
     }

@@ -3,7 +3,7 @@
 use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::sites::{HubKeyspace, KeyspaceOrigin, RestoreRecord, combined};
+use hansa_consistency::sites::{HubKeyspace, RestoreRecord, combined};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::service::Edge;
@@ -30,7 +30,7 @@ impl Edge {
         let records: Vec<(&str, Option<RestoreRecord>)> = all
             .map(|it| (names.keyspace_name(it), self.restore_of(it).convert()))
             .collect();
-        let Some(mut keyspace) = combined(
+        let Some(keyspace) = combined(
             hub_keyspace_id(names.cluster_id(), id),
             &records,
             Rules::default(),
@@ -40,11 +40,6 @@ impl Edge {
                  resume {name}` at the hub to continue without it"
             ));
         };
-        if keyspace.origin == KeyspaceOrigin::Restored {
-            let mut earlier = (0..id.0).rev().map(KeyspaceId);
-            let previous = earlier.find(|it| names.keyspace_name(*it) == name);
-            keyspace.previous_id = previous.map_or(0, |it| hub_keyspace_id(names.cluster_id(), it));
-        }
         Ok(Some(keyspace))
     }
 }

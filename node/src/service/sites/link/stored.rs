@@ -67,8 +67,6 @@ struct Epoch {
     id: u64,
     #[prost(uint64, tag = "4")]
     since_ms: u64,
-    #[prost(uint64, tag = "5")]
-    until_ms: u64,
     #[prost(uint64, tag = "6")]
     base: u64,
     #[prost(bool, tag = "7")]
@@ -177,7 +175,7 @@ mirror!(HeldPage, sites::HeldPage, [number, chunks, bytes], []);
 mirror!(
     Epoch,
     sites::Epoch,
-    [number, cluster, id, since_ms, until_ms, base, is_resumed],
+    [number, cluster, id, since_ms, base, is_resumed],
     []
 );
 mirror!(Ack, sites::Ack, [epoch, ms], []);

@@ -140,7 +140,7 @@ async fn a_site_waits_for_a_restore_and_then_sends_only_what_the_hub_lacks() {
                 cluster: cluster.clone(),
                 keyspace: keyspace.to_owned(),
                 to_ms,
-                finished_ms: 0,
+                ..v1::KeyspaceRestore::default()
             }),
             finished: true,
         };

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_backup::encryption::{Key, wrapped};
-use hansa_backup::predecessor::KEYSPACE_LOST;
+use hansa_backup::predecessor::{KEYSPACE_LOST, SavedRestore};
 use hansa_backup::selection::{KEYS_ARE_EXCLUDED, is_readable_from, is_selected};
 use hansa_backup::undecided::Accepted;
 use hansa_client::admin::{KeyspaceInfo, ShardPage};
@@ -199,6 +199,11 @@ pub(crate) fn begin(
             let number =
                 |it: &Keyspace| Some((it.name.clone(), cluster.keyspace(&it.name).ok()?.number?));
             plan.keyspace_numbers = plan.keyspaces.iter().filter_map(number).collect();
+            let restores = |it: &Keyspace| {
+                let all = SavedRestore::all_of(cluster.keyspace(&it.name).ok()?);
+                (!all.is_empty()).then(|| (it.name.clone(), all))
+            };
+            plan.restores = plan.keyspaces.iter().filter_map(restores).collect();
             files::write_text(directory, PLAN, plan.format(), &plan)
                 .map_err(|error| failed("write the plan file", error))?;
             plan

@@ -39,7 +39,19 @@ impl Records {
             }
             replacements.insert(saved.whole().to_owned());
             let to_ms = complete_ms(manifest, name);
-            let record = next_record(target.restore.as_ref(), &plan.cluster_id, name, to_ms);
+            let earlier = manifest
+                .plan
+                .restores
+                .get(name)
+                .cloned()
+                .unwrap_or_default();
+            let record = next_record(
+                target.restore.as_ref(),
+                &plan.cluster_id,
+                name,
+                to_ms,
+                &earlier,
+            );
             by_keyspace.extend(record.map(|it| (name.clone(), it)));
         }
         Ok(Records {
