@@ -57,7 +57,8 @@ pub fn awaiting_restore(keyspace: &str) -> String {
 
 /// Whether a site that knows the keyspace with the ID `known` must not use this keyspace yet.
 pub fn is_unrestored_for(keyspace: &HubKeyspace, known: u64) -> bool {
-    ![0, keyspace.id].contains(&known) && keyspace.origin == KeyspaceOrigin::Created
+    let may_continue = [0, keyspace.id].contains(&known) || keyspace.replaces.contains(&known);
+    !may_continue && keyspace.origin == KeyspaceOrigin::Created
 }
 
 /// Combines the restore records of a keyspace and its parts, each with its name. Returns `None` until all of them have finished.

@@ -93,7 +93,7 @@ impl<'a> Observed<'a> {
 pub(super) enum Step {
     /// Nothing, because the hub has the keyspace of the last epoch.
     Continue,
-    /// Wait, because the keyspace was replaced, and its restore has not begun.
+    /// Wait, because the keyspace or its cluster was lost, and its restore has not begun.
     Wait,
     /// Begin the first epoch.
     Begin,
@@ -176,6 +176,7 @@ impl Lineage {
             }
             _ if keyspace.id == last.id => Step::Continue,
             KeyspaceOrigin::Resumed => Step::Resume,
+            _ if keyspace.replaces.contains(&last.id) => Step::Resume,
             _ if last.id == 0 && is_same_cluster => Step::Identify,
             _ if hub.rules.broken(Mutant::SiteUploadsBeforeRestore) => Step::Resume,
             _ => Step::Wait,
@@ -217,11 +218,17 @@ impl Lineage {
 
     fn push_epoch(&mut self, hub: Observed<'_>, is_resumed: bool) {
         let number = self.epochs.last().map_or(1, |it| it.number + 1);
+        let since_ms = match hub.keyspace {
+            // A backup of the replaced keyspace may still be restored, and must not look like one of this keyspace.
+            Some(it) if is_resumed && it.finished_ms == 0 => hub.now_ms,
+            Some(it) => it.finished_ms,
+            None => hub.now_ms,
+        };
         self.epochs.push(Epoch {
             number,
             cluster: hub.cluster.to_owned(),
             id: hub.keyspace.map_or(0, |it| it.id),
-            since_ms: hub.keyspace.map_or(hub.now_ms, |it| it.finished_ms),
+            since_ms,
             base: self.next - self.lacking,
             is_resumed,
         });

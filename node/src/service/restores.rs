@@ -15,7 +15,7 @@ mod cursors;
 mod records;
 mod sessions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hansa_consistency::configuration::FORMAT_5;
@@ -60,6 +60,35 @@ impl Edge {
         });
         finished.retain(|id, is_finished| *is_finished && id != names.cluster_id());
         finished.into_keys().collect()
+    }
+
+    /// Whether a keyspace was known to be lost before it was dropped or purged.
+    pub(super) fn was_lost(&self, keyspace: KeyspaceId) -> bool {
+        self.with_restores(|it| it.lost.contains(&keyspace.0))
+    }
+
+    /// Records the keyspaces that the nodes report as lost, because those reports end with the purge. Edge sites wait for the restore of
+    /// such a keyspace, and continue after any other purge.
+    pub(super) async fn record_lost_keyspaces(self: &Arc<Edge>) -> Result<(), Failure> {
+        let names = self.names();
+        let peers = names.members().filter(|it| it.0 != self.node);
+        let reports = peers.filter_map(|it| self.heard().of(it.0));
+        let lost: BTreeSet<u16> = reports
+            .chain([self.known()])
+            .flat_map(|it| it.lost_keyspaces)
+            .filter_map(|it| u16::try_from(it).ok().map(KeyspaceId))
+            .filter(|it| *it != KeyspaceId::SYSTEM && !self.was_lost(*it))
+            .map(|it| it.0)
+            .collect();
+        if lost.is_empty() || !self.writes_format(FORMAT_5)? {
+            return Ok(());
+        }
+        let edit = |catalog: &mut Catalog| {
+            let is_change = !lost.is_subset(&catalog.restores.lost);
+            catalog.restores.lost.extend(&lost);
+            Ok(is_change)
+        };
+        self.change_catalog(edit).await.map(drop)
     }
 
     /// Authorizes, audits and serves `Admin.RecordRestore`.

@@ -324,14 +324,12 @@ impl Edge {
         {
             about = format!("{about}, purges {name}");
         }
-        self.recorded(
-            principal,
-            "apply_topology",
-            None,
-            about,
-            self.decide(request),
-        )
-        .await
+        let work = async {
+            self.record_lost_keyspaces().await?;
+            self.decide(request).await
+        };
+        self.recorded(principal, "apply_topology", None, about, work)
+            .await
     }
 
     /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.

@@ -177,6 +177,25 @@ fn lineage_waits_for_a_replaced_keyspace_until_it_is_restored_or_resumed() {
 }
 
 #[test]
+fn lineage_continues_after_a_purge_without_a_loss_and_still_follows_a_restore() {
+    let replacing = |known| HubKeyspace {
+        replaces: vec![known],
+        ..created(3)
+    };
+    let (mut lane, keyspace) = (Lane::new(), replacing(1));
+    assert_eq!(lane.0.step(at("a", Some(&replacing(2)))), Step::Wait);
+    let hub = at("a", Some(&keyspace));
+    assert_eq!(lane.0.step(hub), Step::Resume);
+    lane.0.resume(hub);
+    assert_eq!(lane.0.step(hub), Step::Continue);
+    assert_eq!(lane.0.first_lacking(), None);
+    // The first backup is of the new keyspace, and the second of the purged one.
+    let of_new = restored(4, "a", 1500, 2000);
+    assert!(lane.clone().follow("b", &of_new).is_empty());
+    assert_eq!(lane.follow("a", &restored(3, "a", 15, 2000)), [1, 2]);
+}
+
+#[test]
 fn lineage_continues_with_hubs_and_lanes_of_the_previous_version() {
     let mut lane = Lane(Lineage::default(), Vec::new());
     lane.0.begin(at("a", None), true);

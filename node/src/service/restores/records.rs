@@ -3,7 +3,7 @@
 //! The records are a field of the catalog (`indexes/catalog.rs`), so they are part of the cluster's configuration, but not of its topology.
 //! No topology file or rollback affects them. A record names its keyspace by number, so a new keyspace with the same name does not inherit it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::sites::{EarlierRestore, recorded_chain};
@@ -12,10 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::settings::Names;
 
-/// The newest restore of each keyspace that has been restored. Empty before stored format 5.
+/// The losses and restores of keyspaces, by their numbers. Empty before stored format 5.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(in crate::service) struct RestoreRecords(BTreeMap<u16, RestoreRecord>);
+pub(in crate::service) struct RestoreRecords {
+    /// The newest restore of each keyspace that has been restored.
+    newest: BTreeMap<u16, RestoreRecord>,
+    /// The keyspaces that were lost. They stay listed after their purge.
+    pub(super) lost: BTreeSet<u16>,
+}
 
 /// The fields of `KeyspaceRestore`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -121,11 +125,11 @@ impl RestoreRecord {
 
 impl RestoreRecords {
     pub(in crate::service) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.newest.is_empty() && self.lost.is_empty()
     }
 
     pub(super) fn get(&self, keyspace: KeyspaceId) -> Option<&RestoreRecord> {
-        self.0.get(&keyspace.0)
+        self.newest.get(&keyspace.0)
     }
 
     /// The records, without those of dropped keyspaces.
@@ -142,13 +146,13 @@ impl RestoreRecords {
             .get(keyspace)
             .is_some_and(|it| it == new || (it.id == new.id && it.finished_ms > 0));
         if !is_known {
-            self.0.insert(keyspace.0, new.clone());
+            self.newest.insert(keyspace.0, new.clone());
         }
         !is_known
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(KeyspaceId) -> bool) {
-        self.0.retain(|id, _| is_kept(KeyspaceId(*id)));
+        self.newest.retain(|id, _| is_kept(KeyspaceId(*id)));
     }
 }
 

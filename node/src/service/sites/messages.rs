@@ -82,7 +82,7 @@ mirror!(
 mirror!(
     v1::HubKeyspace,
     sites::HubKeyspace,
-    [id, predecessor, restored_to_ms, finished_ms],
+    [id, predecessor, restored_to_ms, finished_ms, replaces],
     [origin, earlier]
 );
 mirror!(

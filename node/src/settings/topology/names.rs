@@ -482,6 +482,16 @@ impl Names {
         self.keyspace_names(id).map_or("?", |it| &it.name)
     }
 
+    /// The purged keyspaces that had the name of this keyspace, newest first, as far as the configuration still has their names.
+    pub(crate) fn purged_before(&self, id: KeyspaceId) -> impl Iterator<Item = KeyspaceId> {
+        let name = self.keyspace_name(id);
+        (0..id.0).rev().map(KeyspaceId).filter(move |it| {
+            // `Dropped::among` appends `#` and the number to the name of a purged keyspace.
+            let suffix = self.keyspace_name(*it).strip_prefix(name);
+            suffix.is_some_and(|it| it.starts_with('#'))
+        })
+    }
+
     /// The regions that hold a keyspace.
     pub fn holders(&self, id: KeyspaceId) -> &[RegionId] {
         self.topology.keyspace(id).map_or(&[], |it| &it.regions)

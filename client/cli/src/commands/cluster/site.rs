@@ -38,7 +38,7 @@ Example:
     },
     /// Let sites continue with a keyspace that was created again and will not be restored
     #[command(after_help = "\
-If a linked keyspace is replaced, its sites keep their rows and their unsent writes until it is restored. Run this \
+If a linked keyspace or the hub is lost, the sites keep their rows and their unsent writes until the restore. Run this \
 command at the hub if no restore will follow, for example because you have imported the rows. The sites then replace \
 their downloaded rows with the hub's rows, and upload their unsent writes. They do not send earlier uploads again. \
 However, the next upload of a counter includes all increments that the site has ever made to it.

@@ -8,7 +8,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::sites::{UploadRecord, awaiting_restore, is_unrestored_for};
 use hansa_proto::v1;
 
-use super::record::known_keyspaces;
+use super::record::{counter_keyspaces, known_keyspaces};
 use super::report::possible_copies;
 use crate::access::{BlockedUploads, ForeignUser, Principal};
 use crate::failure::Failure;
@@ -41,6 +41,8 @@ struct RuleFindings {
 pub(super) struct Reported {
     /// By the name of a keyspace, and its ID as the sites know it.
     users: BTreeMap<(String, u64), BTreeSet<String>>,
+    /// The sites with unsent writes, by the name and ID of each keyspace to which they have last uploaded counters.
+    counting: BTreeMap<(String, u64), BTreeSet<String>>,
     /// By the keyspace for which they hold writes back.
     holders: BTreeMap<String, BTreeSet<String>>,
 }
@@ -52,6 +54,12 @@ impl Reported {
                 .entry(keyspace)
                 .or_default()
                 .insert(site.to_owned());
+        }
+        if record.unsent_bytes > 0 {
+            for keyspace in counter_keyspaces(record, cluster) {
+                let sites = self.counting.entry(keyspace).or_default();
+                sites.insert(site.to_owned());
+            }
         }
         for keyspace in record.report.iter().flat_map(|it| &it.held) {
             let sites = self.holders.entry(keyspace.clone()).or_default();
@@ -115,6 +123,15 @@ impl Edge {
                 "{} cannot use keyspace {keyspace}: {problem}",
                 listed(sites)
             ));
+        }
+        for ((keyspace, known), sites) in &reported.counting {
+            if matches!(self.hub_keyspace(keyspace), Ok(Some(it)) if it.replaces.contains(known)) {
+                warnings.push(format!(
+                    "{} cannot upload counters to keyspace {keyspace}, because it was purged and created again; restore it, run \
+                     `hansa site resume {keyspace}` to accept the old totals, or purge the keyspace at each site to start from zero",
+                    listed(sites)
+                ));
+            }
         }
         for (keyspace, sites) in reported
             .holders

@@ -3,7 +3,7 @@
 use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::sites::{HubKeyspace, RestoreRecord, combined};
+use hansa_consistency::sites::{HubKeyspace, KeyspaceOrigin, RestoreRecord, combined};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::service::Edge;
@@ -30,7 +30,7 @@ impl Edge {
         let records: Vec<(&str, Option<RestoreRecord>)> = all
             .map(|it| (names.keyspace_name(it), self.restore_of(it).convert()))
             .collect();
-        let Some(keyspace) = combined(
+        let Some(mut keyspace) = combined(
             hub_keyspace_id(names.cluster_id(), id),
             &records,
             Rules::default(),
@@ -40,6 +40,12 @@ impl Edge {
                  resume {name}` at the hub to continue without it"
             ));
         };
+        if keyspace.origin == KeyspaceOrigin::Created {
+            let purged = names.purged_before(id);
+            let discarded = purged.take_while(|it| !self.was_lost(*it));
+            let ids = discarded.map(|it| hub_keyspace_id(names.cluster_id(), it));
+            keyspace.replaces = ids.collect();
+        }
         Ok(Some(keyspace))
     }
 }

@@ -101,9 +101,14 @@ fn decode(json: &[u8]) -> serde_json::Result<sites::UploadRecord> {
 
 /// The name and ID of each keyspace that the site uses. Without a report, only the keyspaces of uploaded counters are known.
 pub(super) fn known_keyspaces(record: &sites::UploadRecord, cluster: &str) -> Vec<(String, u64)> {
-    if let Some(report) = &record.report {
-        return report.keyspaces.clone();
+    match &record.report {
+        Some(report) => report.keyspaces.clone(),
+        None => counter_keyspaces(record, cluster),
     }
+}
+
+/// The name and ID of each keyspace to which the site has last uploaded counters.
+pub(super) fn counter_keyspaces(record: &sites::UploadRecord, cluster: &str) -> Vec<(String, u64)> {
     let known = |(name, last): (&String, &sites::LastPage)| {
         let id = KeyspaceId(last.counters?.1);
         Some((name.clone(), hub_keyspace_id(cluster, id)))

@@ -1,4 +1,4 @@
-//! Tests of a site whose hub loses keyspaces and restores them.
+//! Tests of a site whose hub creates keyspaces again and restores them.
 
 use std::time::{Duration, SystemTime};
 
@@ -49,7 +49,7 @@ async fn contents(client: &mut Client, keyspace: &str) -> Vec<Content> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_waits_for_a_restore_and_then_sends_only_what_the_hub_lacks() {
+async fn a_site_continues_after_a_purge_and_sends_what_a_later_restore_lacks() {
     let counters = json!({"may": ["download", "upload"], "keyspace": "counter"});
     let mut shop = Shop::with_grants(json!([counters]), |_| {}).await;
     create(&shop, "orders", "register").await;
@@ -108,18 +108,24 @@ async fn a_site_waits_for_a_restore_and_then_sends_only_what_the_hub_lacks() {
     }
     // A restart makes the site ask the hub at once.
     let mut site = shop.start_site(&[]).await;
-    becomes(2, async || {
-        let links = shop.status().await.keyspaces;
-        links
-            .iter()
-            .filter(|it| it.error.contains("site resume"))
-            .count()
+    order(&mut site, "d", "unsent").await;
+    becomes(vec![Content::Value("unsent".into())], async || {
+        contents(&mut hub, "orders").await
     })
     .await;
-    order(&mut site, "d", "unsent").await;
-    assert_eq!(contents(&mut site, "counter").await, [Content::Total(97)]);
+    // The download reloads from the empty keyspace, but the hub does not accept the site's old totals.
+    becomes(false, async || {
+        contents(&mut site, "counter").await == [Content::Total(97)]
+    })
+    .await;
+    site.count("stock", -4).await.unwrap();
+    becomes(true, async || {
+        let links = shop.status().await.keyspaces;
+        links.iter().any(|it| it.error.contains("old increments"))
+    })
+    .await;
     shop.stop_site().await;
-    assert!(contents(&mut hub, "orders").await.is_empty());
+    assert!(contents(&mut hub, "counter").await.is_empty());
 
     for page in backup {
         let request = v1::MergePageRequest {
@@ -153,7 +159,7 @@ async fn a_site_waits_for_a_restore_and_then_sends_only_what_the_hub_lacks() {
     let orders = ["lost", "newer", "unsent"].map(|it| Content::Value(it.into()));
     becomes(orders.to_vec(), async || contents(&mut hub, "orders").await).await;
     for client in [&mut hub, &mut site] {
-        becomes(vec![Content::Total(107)], async || {
+        becomes(vec![Content::Total(103)], async || {
             contents(client, "counter").await
         })
         .await;
