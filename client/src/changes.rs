@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::pipe_request::Body;
+use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 
 use crate::call::{Call, Effect};
@@ -25,10 +26,18 @@ const WAIT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The errors which show a running watch that its keyspace or its cluster may be lost.
-const LOSS_REASONS: [&str; 3] = ["DAMAGED", "WRONG_ENDPOINT", "CURSOR_INVALID"];
+const LOSS_REASONS: [&str; 2] = ["DAMAGED", "WRONG_ENDPOINT"];
 
 /// The further errors that can occur until a lost keyspace and the access rules are restored.
-const RESTORE_REASONS: [&str; 3] = ["UNKNOWN_KEYSPACE", "UNAUTHENTICATED", "ACCESS_DENIED"];
+const RESTORE_REASONS: [&str; 4] = [
+    "CURSOR_INVALID",
+    "UNKNOWN_KEYSPACE",
+    "UNAUTHENTICATED",
+    "ACCESS_DENIED",
+];
+
+/// How long a watch retries after these errors. They are then final, because a restore may never come.
+const RESTORE_WAIT: Duration = Duration::from_secs(15 * 60);
 
 /// The starting position of a change stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -77,7 +86,7 @@ impl Client {
             resets: false,
             is_reset: false,
             has_delivered: false,
-            awaits_restore: false,
+            retries_until: None,
             pauses: false,
             page: None,
             has_ended: false,
@@ -94,7 +103,7 @@ impl Client {
     /// first page after a restart has [`reset`](ChangePage::reset) set.
     ///
     /// If the keyspace or its cluster is lost, a running stream yields temporary errors until the
-    /// keyspace is restored, and then restarts.
+    /// keyspace is restored, and then restarts. It ends if its cursor is unusable for 15 minutes.
     pub fn watch(&self, keyspace: impl Into<String>) -> Changes {
         let changes = self
             .changes(keyspace)
@@ -130,8 +139,8 @@ pub struct Changes {
     resets: bool,
     is_reset: bool,
     has_delivered: bool,
-    /// Whether a watch has had one of the [`LOSS_REASONS`] since its last page.
-    awaits_restore: bool,
+    /// The end of the wait for a restore, if a watch has had one of the [`LOSS_REASONS`] since its last page.
+    retries_until: Option<Instant>,
     /// Whether the last call failed.
     pauses: bool,
     page: Option<PageFuture>,
@@ -347,13 +356,17 @@ impl Changes {
                     self.wait.as_millis() as u32
                 };
                 page.reset = std::mem::take(&mut self.is_reset);
-                (self.has_delivered, self.awaits_restore) = (true, false);
+                (self.has_delivered, self.retries_until) = (true, None);
                 Ok(page)
             }
             Err(mut error) => {
                 let is_loss = LOSS_REASONS.contains(&error.reason());
-                self.awaits_restore |= is_loss && self.resets && self.has_delivered;
-                if self.awaits_restore && (is_loss || RESTORE_REASONS.contains(&error.reason())) {
+                let now = Instant::now();
+                if is_loss && self.resets && self.has_delivered && self.retries_until.is_none() {
+                    self.retries_until = Some(now + RESTORE_WAIT);
+                }
+                let is_waiting = self.retries_until.is_some_and(|it| now < it);
+                if is_waiting && (is_loss || RESTORE_REASONS.contains(&error.reason())) {
                     error = error.until_restore();
                 }
                 self.has_ended = !Changes::goes_on_after(&error);
@@ -392,5 +405,13 @@ impl Stream for Changes {
             }
         }
         Poll::Ready(None)
+    }
+}
+
+#[cfg(test)]
+impl Changes {
+    /// Lets the wait for a restore run out.
+    pub(crate) fn end_wait_for_restore(&mut self) {
+        self.retries_until = self.retries_until.map(|_| Instant::now());
     }
 }

@@ -336,7 +336,7 @@ impl Error {
     /// Makes a permanent error temporary, because a watch waits for the restore of its keyspace.
     pub(crate) fn until_restore(mut self) -> Error {
         self.0.kind = ErrorKind::Unavailable;
-        self.0.message += "; the watch keeps retrying until the keyspace is repaired or restored";
+        self.0.message += "; the watch waits up to 15 minutes for a repair or restore";
         self
     }
 

@@ -29,7 +29,7 @@ def test_watch_waits_for_the_restore_of_a_lost_keyspace_and_then_restarts(fakes,
     fakes.next().reply(cursor="one")
     assert not page.result().reset
 
-    for reason in ("CURSOR_INVALID", "UNKNOWN_KEYSPACE"):
+    for reason in ("WRONG_ENDPOINT", "UNKNOWN_KEYSPACE", "CURSOR_INVALID"):
         page = background(next, stream)
         fakes.next().reject(reason, grpc.StatusCode.INVALID_ARGUMENT)
         assert isinstance(page.exception(), hansa.UnavailableError)
@@ -40,6 +40,26 @@ def test_watch_waits_for_the_restore_of_a_lost_keyspace_and_then_restarts(fakes,
         request.reject("CURSOR_TOO_OLD", grpc.StatusCode.OUT_OF_RANGE)
     request.reply(cursor="two")
     assert page.result().reset
+
+
+def test_watch_ends_without_a_sign_of_a_loss_or_if_no_restore_comes(fakes, connect, background, monkeypatch):
+    fakes.add("eu-1")
+    client = connect()
+    for is_lost in (False, True):
+        stream = client.watch("k", retry=True)
+        page = background(next, stream)
+        fakes.next().reply(cursor="one")
+        page.result()
+
+        page = background(next, stream)
+        request = fakes.next()
+        if is_lost:
+            request.reject("WRONG_ENDPOINT", grpc.StatusCode.INVALID_ARGUMENT)
+            request = fakes.next()
+            monkeypatch.setattr(hansa._changes, "RESTORE_WAIT", 0)
+        request.reject("CURSOR_INVALID", grpc.StatusCode.INVALID_ARGUMENT)
+        assert isinstance(page.exception(), hansa.InvalidError)
+        assert page.exception().reason == "CURSOR_INVALID"
 
 
 def test_error_has_the_time_of_a_restore():

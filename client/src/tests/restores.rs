@@ -63,20 +63,34 @@ async fn a_watch_waits_for_the_restore_of_a_lost_keyspace_and_then_restarts() {
     cluster.options().serves_changes = true;
     let client = builder(&cluster).build().await.unwrap();
 
-    // Without an earlier sign of a loss, a dropped keyspace ends the watch.
-    let mut ending = client.watch("profiles");
-    ending.next().await.unwrap().unwrap();
-    reject(&cluster, "UNKNOWN_KEYSPACE", 5);
-    ending.next().await.unwrap().unwrap_err();
-    assert!(ending.next().await.is_none());
-
-    let mut watch = client.watch("profiles");
-    assert!(!watch.next().await.unwrap().unwrap().reset);
-    for (reason, code) in [("CURSOR_INVALID", 3), ("UNKNOWN_KEYSPACE", 5)] {
+    // Without an earlier sign of a loss, a dropped or replaced keyspace ends the watch.
+    for (reason, code) in [("UNKNOWN_KEYSPACE", 5), ("CURSOR_INVALID", 3)] {
+        let mut ending = client.watch("profiles");
+        ending.next().await.unwrap().unwrap();
         reject(&cluster, reason, code);
-        let error = watch.next().await.unwrap().unwrap_err();
-        assert!(error.reason() == reason && Changes::goes_on_after(&error));
+        assert_eq!(ending.next().await.unwrap().unwrap_err().reason(), reason);
+        assert!(ending.next().await.is_none());
     }
+
+    let (mut watch, mut abandoned) = (client.watch("profiles"), client.watch("profiles"));
+    for stream in [&mut watch, &mut abandoned] {
+        assert!(!stream.next().await.unwrap().unwrap().reset);
+        for (reason, code) in [
+            ("WRONG_ENDPOINT", 3),
+            ("UNKNOWN_KEYSPACE", 5),
+            ("CURSOR_INVALID", 3),
+        ] {
+            reject(&cluster, reason, code);
+            let error = stream.next().await.unwrap().unwrap_err();
+            assert!(error.reason() == reason && Changes::goes_on_after(&error));
+        }
+    }
+    abandoned.end_wait_for_restore();
+    reject(&cluster, "CURSOR_INVALID", 3);
+    let error = abandoned.next().await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), crate::ErrorKind::Invalid);
+    assert!(abandoned.next().await.is_none());
+
     // A call makes several attempts after this error.
     (0..6).for_each(|_| reject(&cluster, "CURSOR_TOO_OLD", 11));
     assert!(watch.next().await.unwrap().unwrap().reset);

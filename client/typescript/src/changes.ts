@@ -16,9 +16,11 @@ const WAIT_MS = 10_000;
 const PAUSE_MS = 500;
 const FROM_ROWS = { case: "rows", value: true } as const;
 /** The errors which show a running watch that its keyspace or its cluster may be lost. */
-const LOSS_REASONS = ["DAMAGED", "WRONG_ENDPOINT", "CURSOR_INVALID"];
+const LOSS_REASONS = ["DAMAGED", "WRONG_ENDPOINT"];
 /** The errors that can occur until a lost keyspace and the access rules are restored. */
-const RESTORE_REASONS = [...LOSS_REASONS, "UNKNOWN_KEYSPACE", "UNAUTHENTICATED", "ACCESS_DENIED"];
+const RESTORE_REASONS = [...LOSS_REASONS, "CURSOR_INVALID", "UNKNOWN_KEYSPACE", "UNAUTHENTICATED", "ACCESS_DENIED"];
+/** How long a watch retries after these errors. They are then final, because a restore may never come. */
+const RESTORE_WAIT_MS = 15 * 60_000;
 
 /** `rows` starts with the existing rows. A date starts with the changes made at or after that time. */
 export type Start = "now" | "rows" | Date;
@@ -101,7 +103,8 @@ export class Changes implements AsyncIterable<ChangePage> {
   #hasRestarted = false;
   #hasFailed = false;
   #hasDelivered = false;
-  #awaitsRestore = false;
+  /** The end of the wait for a restore, if a watch has seen a sign of a loss since its last page. */
+  #retriesUntil: number | undefined;
   /** The projection of the last page as JSON. Undefined until the first page after a start or a restart. */
   #projection: string | undefined;
 
@@ -172,16 +175,18 @@ export class Changes implements AsyncIterable<ChangePage> {
         if (!this.#restarts || (page.lost.length === 0 && projection === this.#projection)) {
           this.#from = { case: "cursor", value: page.cursor };
           this.#waitMs = page.more ? 0 : WAIT_MS;
-          this.#hasRestarted = this.#awaitsRestore = false;
+          this.#hasRestarted = false;
+          this.#retriesUntil = undefined;
           this.#hasDelivered = true;
           return page;
         }
       } catch (error) {
         this.#hasFailed = !scope.ended;
         if (!(this.#restarts && error instanceof HansaError)) throw error;
-        this.#awaitsRestore ||= this.#hasDelivered && LOSS_REASONS.includes(error.reason);
-        if (this.#awaitsRestore && RESTORE_REASONS.includes(error.reason)) {
-          const description = `${error.description}; the watch keeps retrying until the keyspace is repaired or restored`;
+        const now = performance.now();
+        if (this.#hasDelivered && LOSS_REASONS.includes(error.reason)) this.#retriesUntil ??= now + RESTORE_WAIT_MS;
+        if (now < (this.#retriesUntil ?? 0) && RESTORE_REASONS.includes(error.reason)) {
+          const description = `${error.description}; the watch waits up to 15 minutes for a repair or restore`;
           throw amend(error, { kind: "unavailable", description });
         }
         if (error.reason !== "CURSOR_TOO_OLD") throw error;

@@ -21,14 +21,35 @@ describe("restores", TIMEOUT, () => {
     script(
       [node],
       (it) => it.succeed({ cursor: "one" }),
-      (it) => it.reject("CURSOR_INVALID", { code: 3 }),
+      (it) => it.reject("WRONG_ENDPOINT", { code: 3 }),
       (it) => it.reject("UNKNOWN_KEYSPACE", { code: 5 }),
+      (it) => it.reject("CURSOR_INVALID", { code: 3 }),
       ...Array.from({ length: 3 }, () => (it: Request) => it.reject("CURSOR_TOO_OLD", { code: 11 })),
     );
     const seen: unknown[] = [];
     for await (const page of client.watch("k", { onError: (it) => seen.push(it.reason) })) {
       if (seen.push(page.reset) > 1) break;
     }
-    assert.deepEqual(seen, [false, "CURSOR_INVALID", "UNKNOWN_KEYSPACE", true]);
+    assert.deepEqual(seen, [false, "WRONG_ENDPOINT", "UNKNOWN_KEYSPACE", "CURSOR_INVALID", true]);
+  });
+
+  test("a watch ends without a sign of a loss, or if no restore comes", async (t) => {
+    const [client, node] = await oneNode(t);
+    const invalidCursor = (it: Request) => it.reject("CURSOR_INVALID", { code: 3 });
+    script(
+      [node],
+      (it) => it.succeed({ cursor: "one" }),
+      invalidCursor,
+      (it) => it.reject("WRONG_ENDPOINT", { code: 3 }),
+      invalidCursor,
+    );
+    const watch = client.watch("k");
+    await watch.next();
+    await failure(watch.next(), { reason: "CURSOR_INVALID", kind: "invalid" });
+
+    await failure(watch.next(), { reason: "WRONG_ENDPOINT", kind: "unavailable" });
+    const now = performance.now.bind(performance);
+    t.mock.method(performance, "now", () => now() + 15 * 60_000);
+    await failure(watch.next(), { reason: "CURSOR_INVALID", kind: "invalid" });
   });
 });

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Self
 
 from . import _wire
@@ -17,9 +18,11 @@ WAIT_MS = 10_000
 # The pause after an error, in seconds.
 PAUSE = 0.5
 # The errors which show a running watch that its keyspace or its cluster may be lost.
-LOSS_REASONS = ("DAMAGED", "WRONG_ENDPOINT", "CURSOR_INVALID")
+LOSS_REASONS = ("DAMAGED", "WRONG_ENDPOINT")
 # The errors that can occur until a lost keyspace and the access rules are restored.
-RESTORE_REASONS = (*LOSS_REASONS, "UNKNOWN_KEYSPACE", "UNAUTHENTICATED", "ACCESS_DENIED")
+RESTORE_REASONS = (*LOSS_REASONS, "CURSOR_INVALID", "UNKNOWN_KEYSPACE", "UNAUTHENTICATED", "ACCESS_DENIED")
+# How long a watch retries after these errors, in seconds. They are then final, because a restore may never come.
+RESTORE_WAIT = 15 * 60
 
 
 class AsyncChanges:
@@ -39,7 +42,9 @@ class AsyncChanges:
         self._resets = resets
         self._retry = retry
         self._was_reset = self._has_failed = self._is_closed = False
-        self._has_delivered = self._awaits_restore = False
+        self._has_delivered = False
+        # When a watch has first had one of the `LOSS_REASONS` since its last page.
+        self._lost_at: float | None = None
         # The next page is fetched in its own task, so that it survives a cancelled caller.
         self._pending: asyncio.Task[ChangePage] | None = None
         self._place: Place | None = None
@@ -116,14 +121,13 @@ class AsyncChanges:
                 )
             except HansaError as error:
                 self._has_failed = True
-                self._awaits_restore |= self._resets and self._has_delivered and error.reason in LOSS_REASONS
-                waits = self._awaits_restore and error.reason in RESTORE_REASONS
+                waits = self._awaits_restore(error.reason)
                 if self._resets and error.reason == "CURSOR_TOO_OLD":
                     self._reset()
                 elif self._retry and (error.temporary or waits):
                     log.warning("the change stream of `%s` failed and will retry: %s", request.keyspace, error)
                 elif waits:
-                    message = f"{error.message}; the watch keeps retrying until the keyspace is repaired or restored"
+                    message = f"{error.message}; the watch waits up to 15 minutes for a repair or restore"
                     raise UnavailableError(error.reason, message) from error
                 else:
                     raise
@@ -149,8 +153,15 @@ class AsyncChanges:
                 receipt=receipt,
             )
             request.cursor, request.wait_ms = body.cursor, 0 if body.more else WAIT_MS
-            self._was_reset, self._has_delivered, self._awaits_restore = False, True, False
+            self._was_reset, self._has_delivered, self._lost_at = False, True, None
             return page
+
+    def _awaits_restore(self, reason: str) -> bool:
+        """Notes a sign of a loss, and returns whether a restore may still end this error."""
+        now = time.monotonic()
+        if self._lost_at is None and self._resets and self._has_delivered and reason in LOSS_REASONS:
+            self._lost_at = now
+        return self._lost_at is not None and now - self._lost_at < RESTORE_WAIT and reason in RESTORE_REASONS
 
     def _reset(self) -> None:
         self._request.rows, self._request.wait_ms, self._was_reset = True, 0, True
