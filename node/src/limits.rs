@@ -364,6 +364,10 @@ pub const FEED_LINGER: Duration = Duration::from_secs(10);
 /// The most named consumers in a cluster. Every node periodically reads all of them for its metrics.
 pub const CONSUMERS_MAX: usize = 256;
 
+/// For this long after a restore from another cluster, a new consumer is assumed to replace a lost one, because workers restart within
+/// that time. `hansa check` then warns about it for as long again, so that a daily check sees the warning.
+pub(crate) const CONSUMERS_RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// How often a node reads all consumers for its metrics.
 pub const CONSUMERS_WATCHED_EVERY: Duration = Duration::from_secs(5);
 

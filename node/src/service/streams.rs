@@ -12,6 +12,8 @@
 pub(super) mod changes;
 pub(super) mod consumers;
 
+use std::sync::Mutex;
+
 use self::changes::ChangeStreams;
 use self::consumers::Members;
 use super::Edge;
@@ -21,6 +23,8 @@ use super::Edge;
 pub(super) struct StreamState {
     changes: ChangeStreams,
     members: Members,
+    /// The warnings about consumers that may have skipped a backlog, as of the last time that the node read all consumers.
+    backlog_warnings: Mutex<Vec<String>>,
 }
 
 impl Edge {

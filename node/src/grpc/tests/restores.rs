@@ -1,4 +1,4 @@
-//! Tests of restore records, and of the cursors and sessions from before a restore.
+//! Tests of restore records, and of the cursors, consumers and sessions from before a restore.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,7 +9,9 @@ use hansa_consistency::session::{Context, SessionToken};
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::pipe_request::Body;
+use serde_json::json;
 
+use super::indexes::call;
 use super::*;
 use crate::failure::Failure;
 use crate::service::request::serve::RequestContext;
@@ -202,4 +204,35 @@ async fn positions_from_before_a_missed_restore_learn_of_its_loss() {
     read(&node, "profiles", token("old", TO_MS + 20))
         .await
         .unwrap();
+}
+
+#[tokio::test]
+async fn a_consumer_that_starts_now_after_a_restore_is_reported_until_it_is_rewound() {
+    let node = start().await;
+    let send = async |request: serde_json::Value| {
+        call(&node, "consumers", &request).await.unwrap();
+        node.edge.survey_consumers().await.unwrap();
+        node.edge.status_reply(&Who::Anybody).restore_warnings
+    };
+    let spec = json!({"keyspace": "profiles"});
+    assert!(
+        send(json!({"name": "before", "create": spec}))
+            .await
+            .is_empty()
+    );
+    record(&node, "old", true).await;
+    assert!(
+        send(json!({"name": "copy", "create": spec, "rows": true}))
+            .await
+            .is_empty()
+    );
+
+    let warnings = send(json!({"name": "mails", "create": spec})).await;
+    assert_eq!(warnings.len(), 1);
+    assert!(warnings[0].contains("hansa consumer rewind mails --to rows"));
+    assert!(
+        send(json!({"name": "mails", "rewind": true, "rows": true}))
+            .await
+            .is_empty()
+    );
 }

@@ -13,11 +13,13 @@
 //! 4. `consumers/member.rs`: the tasks that renew a node's lease, read changes and save progress.
 //! 5. `consumers/dead_letters.rs`: storage of changes that have used up their attempts.
 //! 6. `consumers/parked.rs`: storage of failing changes that are still being retried.
+//! 7. `consumers/replaced.rs`: the warning about a consumer that a worker has created again after a restore.
 
 mod dead_letters;
 mod member;
 mod parked;
 mod pull;
+mod replaced;
 mod state;
 
 use std::sync::Arc;
@@ -120,12 +122,15 @@ impl Edge {
             return Err(Failure::invalid("name", message));
         }
         let place = self.start_position(&spec, from, deadline).await?;
-        let new = Stored::new(
+        let mut new = Stored::new(
             spec.clone(),
             &place,
             rand::random(),
             self.driver.now().wall_ms,
         );
+        if matches!(from, None | Some(v1::consumers_request::From::Rows(false))) {
+            new.replaced_lost_ms = self.time_if_recently_restored(self.target(&spec.keyspace)?.id);
+        }
         let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
         match self
             .recorded(principal, "create_consumer", None, name.to_owned(), write)
@@ -380,24 +385,25 @@ impl Edge {
     async fn update_consumer_metrics(&self) {
         loop {
             tokio::time::sleep(CONSUMERS_WATCHED_EVERY).await;
-            match self
-                .all_consumers(self.after(CONSUMERS_WATCHED_EVERY))
-                .await
-            {
-                Ok(all) => {
-                    let now_ms = self.driver.now().wall_ms;
-                    let measured = |(name, stored): (String, Stored)| {
-                        let position_lag_ms = stored.position_lag_ms(now_ms);
-                        (described(name, stored, now_ms), position_lag_ms)
-                    };
-                    let all: Vec<_> = all.into_iter().map(measured).collect();
-                    self.metrics.streams.consumers(&all);
-                }
-                Err(Failure { message, .. }) => {
-                    tracing::debug!(message, "cannot list consumers to update their metrics")
-                }
+            if let Err(Failure { message, .. }) = self.survey_consumers().await {
+                tracing::debug!(message, "cannot list consumers to update their metrics");
             }
         }
+    }
+
+    /// Reads all consumers, and updates their metrics and warnings.
+    pub(crate) async fn survey_consumers(&self) -> Result<(), Failure> {
+        let deadline = self.after(CONSUMERS_WATCHED_EVERY);
+        let all = self.all_consumers(deadline).await?;
+        self.update_backlog_warnings(&all);
+        let now_ms = self.driver.now().wall_ms;
+        let measured = |(name, stored): (String, Stored)| {
+            let position_lag_ms = stored.position_lag_ms(now_ms);
+            (described(name, stored, now_ms), position_lag_ms)
+        };
+        let all: Vec<_> = all.into_iter().map(measured).collect();
+        self.metrics.streams.consumers(&all);
+        Ok(())
     }
 }
 

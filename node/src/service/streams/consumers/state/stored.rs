@@ -99,6 +99,9 @@ pub(crate) struct Stored {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     leases: BTreeMap<String, u64>,
     pub(crate) slices: Vec<Slice>,
+    /// When the consumer was created, if it may replace a consumer that a restore has lost. A rewind clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_lost_ms: Option<u64>,
 }
 
 impl Spec {
@@ -153,6 +156,7 @@ impl Stored {
             retries: 0,
             members: BTreeMap::new(),
             leases: BTreeMap::new(),
+            replaced_lost_ms: None,
         };
         stored.rewind(place, run, now_ms);
         stored
@@ -176,7 +180,7 @@ impl Stored {
 
     /// Moves all slices to this position. Each slice keeps its holder, so that two nodes do not deliver from one slice concurrently.
     pub(crate) fn rewind(&mut self, place: &ResumePoint, run: u64, now_ms: u64) {
-        self.run = run;
+        (self.run, self.replaced_lost_ms) = (run, None);
         for Slice { progress, .. } in &mut self.slices {
             (progress.place, progress.failing, progress.parked) = (place.clone(), 0, None);
             progress.done_ms = match place {

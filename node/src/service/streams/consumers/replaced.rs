@@ -1,0 +1,48 @@
+//! Warns about a consumer that starts at the present shortly after a restore from another cluster.
+//!
+//! Backups do not contain consumers, and workers usually create theirs at startup. Such a consumer skips the changes that the lost one had
+//! not delivered. Rejecting it would break those workers, and starting it with the existing rows would repeat work that is done, so the
+//! operator must decide.
+
+use hansa_consistency::key::KeyspaceId;
+
+use super::state::Stored;
+use crate::limits::CONSUMERS_RETURN_WITHIN;
+use crate::lock::lock;
+use crate::service::Edge;
+
+fn is_recent(ms: u64, now_ms: u64) -> bool {
+    u128::from(now_ms.saturating_sub(ms)) < CONSUMERS_RETURN_WITHIN.as_millis()
+}
+
+impl Edge {
+    /// The cluster time, if a consumer of this keyspace that starts now may replace a lost one.
+    pub(super) fn time_if_recently_restored(&self, keyspace: KeyspaceId) -> Option<u64> {
+        let (restore, now_ms) = (self.restore_of_rows(keyspace)?, self.hlc().ms());
+        // A consumer that starts during the restore misses the rows that are already written.
+        let is_new = restore.finished_ms == 0 || is_recent(restore.finished_ms, now_ms);
+        (is_new && restore.cluster != self.names().cluster_id()).then_some(now_ms)
+    }
+
+    pub(super) fn update_backlog_warnings(&self, consumers: &[(String, Stored)]) {
+        let (now_ms, mut warnings) = (self.hlc().ms(), Vec::new());
+        for (name, stored) in consumers {
+            if stored
+                .replaced_lost_ms
+                .is_some_and(|it| is_recent(it, now_ms))
+            {
+                warnings.push(format!(
+                    "consumer {name} was created after the restore of keyspace {}, so it skips the changes that a consumer of the lost \
+                     cluster had not delivered; run `hansa consumer rewind {name} --to rows` to deliver the existing rows",
+                    stored.spec.keyspace
+                ));
+            }
+        }
+        *lock(&self.streams.backlog_warnings) = warnings;
+    }
+
+    /// A warning with advice for each consumer that may have skipped a backlog.
+    pub(in crate::service) fn backlog_warnings(&self) -> Vec<String> {
+        lock(&self.streams.backlog_warnings).clone()
+    }
+}
