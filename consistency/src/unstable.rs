@@ -14,6 +14,7 @@
 //! | `transaction.rs` | Transactions across rows |
 //! | `index.rs` | Secondary indexes |
 //! | `range.rs` | The messages of strong scans |
+//! | `spans.rs` | A cache of facts about key ranges |
 //! | `site.rs` | Edge sites |
 //! | `availability.rs` | The rules for when each feature must work |
 //!
@@ -36,6 +37,7 @@ mod refusal;
 mod request;
 mod request_ids;
 pub mod site;
+pub mod spans;
 mod task;
 mod time;
 pub mod transaction;
