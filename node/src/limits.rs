@@ -480,6 +480,15 @@ pub const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
 /// The store is idle enough for a compaction if fewer than this many bytes were written since the last check.
 pub const QUIET_BYTES: u64 = 16 << 20;
 
+/// The storage engine remembers a range without records, a *gap*, if passing its deletions takes this long. Skipping it costs a seek.
+pub(crate) const GAP_TIME_MIN: Duration = Duration::from_micros(200);
+
+/// The memory for gaps, in bytes. It holds about ten thousand gaps with short keys.
+pub(crate) const GAPS_BYTES_MAX: usize = 4 << 20;
+
+/// How often writes may split a gap before its parts are discarded. Each part costs a scan a seek, and most parts have no deletions.
+pub(crate) const GAP_SPLITS_MAX: u8 = 8;
+
 // --- the cluster
 
 /// The most nodes in a topology.

@@ -25,7 +25,7 @@
 //! 1. This file: opening, writing and closing.
 //! 2. `lsm/segment.rs`, `lsm/batch.rs` and `lsm/checkpoint.rs`: the file formats.
 //! 3. `lsm/journal.rs` and `lsm/recovery.rs`: writing and replaying the journal.
-//! 4. `lsm/read.rs`: snapshots and reads.
+//! 4. `lsm/read.rs` and `lsm/gaps.rs`: snapshots and reads.
 //! 5. `lsm/workers.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
 //! 6. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
 //! 7. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
@@ -36,6 +36,7 @@ mod checkpoint;
 pub(super) mod damage;
 mod expiry;
 mod filter;
+mod gaps;
 mod garbage;
 mod journal;
 mod manifest;
@@ -67,6 +68,7 @@ use self::batch::Update;
 use self::checkpoint::Checkpoint;
 use self::expiry::Expiry;
 use self::filter::Droppable;
+use self::gaps::Gaps;
 use self::garbage::{Measured, Samples};
 use self::journal::Journal;
 use self::read::{LsmView, Snapshots};
@@ -119,6 +121,7 @@ struct Db {
     has_unflushed_damage: AtomicBool,
     /// The log entries that were deleted since the retained segments were last marked for measuring.
     log_deletions: AtomicU64,
+    gaps: Gaps,
     samples: Mutex<Samples>,
     measured: Mutex<Measured>,
     garbage_bytes: AtomicU64,
@@ -171,6 +174,10 @@ impl Db {
     /// Inserts a batch into the write buffers, and makes it visible.
     fn insert(&self, updates: Vec<Update>) {
         let buffers = lock(&self.buffers);
+        let puts = updates
+            .iter()
+            .filter(|it| it.family == Family::Data && it.value.is_some());
+        self.gaps.note_puts(puts.map(|it| &it.key[..]));
         let (seqno, mut samples) = (self.seqno.next(), lock(&self.samples));
         let memtables = self.trees.each_ref().map(AnyTree::active_memtable);
         for update in updates {

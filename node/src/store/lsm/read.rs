@@ -248,6 +248,9 @@ impl RawView for LsmView {
         order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
+        if let (Family::Data, Some(to)) = (family, to) {
+            return self.db.scan_data(&self.snapshot, from, to, order, visit);
+        }
         let (mut pairs, mut run) = (
             self.db
                 .range(&self.snapshot, family, from, to, order)?

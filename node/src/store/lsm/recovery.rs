@@ -248,6 +248,7 @@ impl Db {
             is_suspect: false.into(),
             has_unflushed_damage: false.into(),
             log_deletions: log_deletions.into(),
+            gaps: Default::default(),
             samples: Mutex::default(),
             measured: Mutex::default(),
             garbage_bytes: 0.into(),
