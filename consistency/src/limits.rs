@@ -346,6 +346,12 @@ pub const SCAN_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of rows that one page of a scan reads, including tombstones, which it does not return.
 pub const SCAN_VISITED_MAX: usize = 2 * SCAN_ROWS_MAX;
 
+/// The fewest consecutive deleted or expired rows whose range a replica remembers. Reading fewer rows costs about as much as a seek.
+pub(crate) const DEAD_RUN_ROWS_MIN: usize = 64;
+
+/// The memory for those ranges, in bytes. It holds about ten thousand ranges with short keys.
+pub(crate) const DEAD_RUN_BYTES_MAX: usize = 4 << 20;
+
 /// The number of configuration voters in each region.
 pub const DECIDERS_PER_REGION: usize = 3;
 

@@ -1325,6 +1325,12 @@ rules! {
     SiteSweepsByTimeOnly: Simulator;
     /// A site's reload counts as finished although the hub has rejected the cursor of its sweep.
     SiteRejectedSweepFinishes: Simulator;
+    /// A scan skips a range of deleted rows although a row in it has been written since.
+    DeadRunSurvivesWrite: Stories("deleted_rows");
+    /// The session token does not cover the deleted rows that a scan has skipped.
+    DeadRunNotInToken: Stories("deleted_rows");
+    /// A strong scan omits an eventual delete without absorbing it.
+    StrongScanOmitsUnchosen: Stories("deleted_rows");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

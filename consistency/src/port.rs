@@ -127,6 +127,26 @@ pub trait Reader {
         let _ = pairs.try_for_each(|(key, value)| visit(&key, value));
         Ok(())
     }
+
+    /// Declares that the step depends on the records with `from <= key < to`, which the core knows without reading them. The step's
+    /// replies must wait for pending writes in that range, as if it had read them.
+    ///
+    /// The default implementation reads the range.
+    #[doc(hidden)]
+    fn depend_on(&self, family: Family, from: &[u8], to: &[u8]) {
+        let mut from = Bytes::copy_from_slice(from);
+        while from[..] < *to {
+            let scanned = self.scan(family, &from, Some(to), &mut |_, _| {
+                ControlFlow::Continue(())
+            });
+            match scanned {
+                Err(damage) if damage.key >= from => {
+                    from = Order::Descending.position_of(&damage.key)
+                }
+                _ => return,
+            }
+        }
+    }
 }
 
 /// A scan that the core is about to make: a key range, and limits on how much of the range is read.

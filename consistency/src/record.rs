@@ -17,7 +17,7 @@ use crate::key::{RegionId, Row};
 use crate::mutants::{Mutant, Rules};
 use crate::session::{Context, Writer};
 use crate::value::State;
-use crate::version::Ballot;
+use crate::version::{Ballot, Tag};
 
 /// The ID that a client assigns to a request, so that a retry takes effect at most once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,6 +101,13 @@ impl Record {
     pub(crate) fn ends(&self) -> Option<Hlc> {
         let ends = self.state.is_collectable() && !self.state.is_found(Hlc(u64::MAX));
         ends.then(|| self.touched.newest().max(self.state.expires_at()))
+    }
+
+    /// Whether the row is a register whose winning write belongs to the ballot `chosen`. Its state then equals the value of that ballot.
+    pub(crate) fn is_chosen_write(&self) -> bool {
+        let tag = self.state.stamp().map(|it| it.tag);
+        self.chosen != Ballot::ZERO
+            && matches!(tag, Some(Tag::Strong(ballot, _)) if ballot == self.chosen)
     }
 
     /// The context that a session gains by reading this row.

@@ -59,6 +59,7 @@
 //! | `indexes.rs` | Writing rows together with their index entries |
 //! | `barriers.rs` | Ending the writes under a keyspace's earlier rules |
 //! | `listing.rs` | The stored rows of a page of an index query or a strong scan |
+//! | `dead_runs.rs` | The ranges without a live row, which scans skip |
 //! | `damage.rs` | The reaction to damaged records and lost data |
 //! | `random.rs` | The seeded random number generator |
 //! | `audit.rs` | A comparison of the state in memory with the store, for tests |
@@ -70,6 +71,7 @@ mod audit;
 mod barriers;
 mod bookkeeping;
 mod damage;
+mod dead_runs;
 mod dispatch;
 mod eventual;
 mod indexes;
@@ -252,6 +254,7 @@ pub struct Replica {
     finished_parts: Vec<pending::FinishedPart>,
     index_queries: dispatch::IndexQueries,
     indexes: indexes::Indexes,
+    dead_runs: dead_runs::DeadRuns,
     barriers: barriers::Barriers,
     next_job: u64,
     next_round: u64,
@@ -327,6 +330,7 @@ impl Replica {
             finished_parts: Vec::new(),
             index_queries: dispatch::IndexQueries::default(),
             indexes: indexes::Indexes::load(reader)?,
+            dead_runs: dead_runs::DeadRuns::default(),
             barriers: barriers::Barriers::default(),
             next_job: first_number,
             next_round: first_number,

@@ -75,6 +75,12 @@ pub struct BatchSizes {
     /// Rows or index entries that an index query or a scan visits in one step.
     #[doc(hidden)]
     pub listed_rows: usize,
+    /// Consecutive deleted or expired rows from which a replica remembers their range, so that scans skip it.
+    #[doc(hidden)]
+    pub dead_run_rows: usize,
+    /// Bytes of those ranges. Strong scans have separate ranges, with the same limit.
+    #[doc(hidden)]
+    pub dead_run_bytes: usize,
     /// Strong reads that one strong scan runs concurrently.
     #[doc(hidden)]
     pub range_reads: usize,
@@ -151,6 +157,8 @@ impl Default for BatchSizes {
             index_rows: limits::indexes::INDEX_STEP_ROWS,
             index_marker_bytes: limits::indexes::MARKER_BYTES_MAX,
             listed_rows: limits::SCAN_VISITED_MAX,
+            dead_run_rows: limits::DEAD_RUN_ROWS_MIN,
+            dead_run_bytes: limits::DEAD_RUN_BYTES_MAX,
             range_reads: limits::indexes::RANGE_READS_AT_ONCE,
             listed_bytes: limits::SCAN_BYTES_MAX,
             index_bytes: limits::indexes::INDEX_STEP_BYTES,

@@ -190,6 +190,9 @@ impl Replica {
             Some(record) => turn.store(Family::Data, row.as_bytes().clone(), record),
             None => turn.delete(Family::Data, row.as_bytes().clone()),
         }
+        if let Some(record) = record {
+            self.split_runs(row, record);
+        }
         let after = self.indexes.value_of(row, record);
         if before.0 == after.0 {
             return;

@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Replica;
+use super::dead_runs::{Run, Skips};
 use super::replies::found;
 use super::step::{Turn, damaged};
 use crate::clock::Hlc;
@@ -19,13 +20,14 @@ use crate::request::{Found, ScannedRow};
 use crate::session::Context;
 use crate::unstable::Scan;
 use crate::unstable::index::{IndexQuery, IndexedRow, StoredIndex};
-use crate::unstable::range::RangeQuery;
 use crate::value::State;
 
 /// All stored rows before the position `next`, in order. It includes deleted and expired rows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Listing {
     pub(crate) rows: Vec<ListedRow>,
+    /// The skipped runs and the retired rows of a scan, each with the number of listed rows before it.
+    pub(crate) unlisted: Vec<(usize, Run)>,
     /// `None` at the end of the range.
     pub(crate) next: Option<Bytes>,
 }
@@ -37,44 +39,58 @@ pub(crate) struct ListedRow {
     pub(crate) record: Record,
 }
 
-impl Replica {
-    /// Lists rows until the query's limit or about `bytes_max` bytes. Rows that have expired by `at` may not count against the limit.
-    pub(crate) fn list(
-        &self,
-        turn: &Turn<'_>,
-        query: &RangeQuery,
-        bytes_max: usize,
-        at: Hlc,
-    ) -> Result<Listing, Damaged> {
-        match query {
-            RangeQuery::Scan(scan) => self.list_scan(turn, scan, bytes_max, at),
-            RangeQuery::Index(query) => self.list_index(turn, query, bytes_max),
-        }
-    }
+/// The next part of a scan's range.
+#[allow(clippy::large_enum_variant, reason = "it is only passed to a visitor")]
+pub(crate) enum Visited<'a> {
+    Row(Row, Record),
+    /// Deleted and expired rows that the scan does not read.
+    Run(&'a Run),
+}
 
+impl Replica {
+    /// Lists rows until the scan's limit or about `bytes_max` bytes. Rows that have expired by `at` do not count against the limit.
     pub(crate) fn list_scan(
         &self,
         turn: &Turn<'_>,
         scan: &Scan,
         bytes_max: usize,
         at: Hlc,
+        skips: Option<Skips<'_>>,
     ) -> Result<Listing, Damaged> {
-        let mut rows = Vec::new();
-        let visit = |row: Row, record: Record| {
-            if record.retired {
-                return false;
+        let (mut rows, mut unlisted) = (Vec::new(), Vec::new());
+        let visit = |visited: Visited<'_>| match visited {
+            Visited::Run(run) => {
+                unlisted.push((rows.len(), run.clone()));
+                false
             }
-            let (position, is_shown) = (row.as_bytes().clone(), record.state.is_found(at));
-            rows.push(ListedRow {
-                position,
-                row,
-                record,
-            });
-            is_shown
+            Visited::Row(row, record) if record.retired => {
+                unlisted.extend(self.run_of(&row, &record, at).map(|it| (rows.len(), it)));
+                false
+            }
+            Visited::Row(row, record) => {
+                let (position, is_shown) = (row.as_bytes().clone(), record.state.is_found(at));
+                rows.push(ListedRow {
+                    position,
+                    row,
+                    record,
+                });
+                is_shown
+            }
         };
-        let unvisited = visit_page(turn, scan, self.batches.listed_rows, bytes_max, visit)?;
+        let unvisited = visit_page(
+            turn,
+            scan,
+            self.batches.listed_rows,
+            bytes_max,
+            skips,
+            visit,
+        )?;
         let next = unvisited.map(|key| scan.order.position_of(&key));
-        Ok(Listing { rows, next })
+        Ok(Listing {
+            rows,
+            unlisted,
+            next,
+        })
     }
 
     /// Lists the rows of the query's shards.
@@ -127,7 +143,11 @@ impl Replica {
                 });
             }
         }
-        Ok(Listing { rows, next })
+        Ok(Listing {
+            rows,
+            unlisted: Vec::new(),
+            next,
+        })
     }
 
     /// Reads the positions and rows of one page of entries, and the position at which the entries continue.
@@ -209,13 +229,15 @@ impl Replica {
 /// Passes the stored rows of a scan's page to `visit`, which returns whether the row counts against the scan's limit. Returns the key at
 /// which the next page starts, or `None` at the end of the range.
 ///
-/// The number of visited rows is also limited, because most of them may be tombstones, and a long scan delays all other requests.
+/// The number of visited rows is also limited, because most of them may be tombstones, and a long scan delays all other requests. A
+/// skipped run counts as one row.
 pub(crate) fn visit_page(
     turn: &Turn<'_>,
     scan: &Scan,
     visited_max: usize,
     bytes_max: usize,
-    mut visit: impl FnMut(Row, Record) -> bool,
+    skips: Option<Skips<'_>>,
+    mut visit: impl FnMut(Visited<'_>) -> bool,
 ) -> Result<Option<Bytes>, Damaged> {
     // Start after the internal rows, which can outnumber the other rows.
     let mut from = scan
@@ -225,11 +247,12 @@ pub(crate) fn visit_page(
         .max(scan.shard().internal_rows_end());
     // An ascending range may extend beyond its shard, but must not reach the index entries that follow the last shard.
     let to = Bytes::copy_from_slice(&ShardId::index_entries(scan.keyspace).prefix());
-    let to = scan.range.end().min(&to);
+    let mut to = scan.range.end().clone().min(to);
+    let mut dead_rows = 0;
     let (mut shown, mut visited, mut bytes, mut result) = (0, 0, 0, Ok(None));
     loop {
-        let mut seek_to = None;
-        turn.scan_ordered(Family::Data, &from, to, scan.order, &mut |key, value| {
+        let (mut seek_to, mut skipped) = (None, None::<&Run>);
+        turn.scan_ordered(Family::Data, &from, &to, scan.order, &mut |key, value| {
             // A range that extends beyond its shard meets the internal rows of each further shard.
             let after_internal = skip_internal_rows(key).filter(|_| !scan.order.is_descending());
             if shown >= scan.limit || visited >= visited_max || bytes >= bytes_max {
@@ -242,15 +265,27 @@ pub(crate) fn visit_page(
                 seek_to = after_internal;
                 return ControlFlow::Break(());
             }
+            skipped = skips.and_then(|it| it.run_at(key, dead_rows));
+            if skipped.is_some() {
+                return ControlFlow::Break(());
+            }
             let Ok((row, record)) = decode_row(key, &value).map_err(|it| result = Err(it)) else {
                 return ControlFlow::Break(());
             };
-            shown += usize::from(!row.is_internal() && visit(row, record));
+            let is_shown = !row.is_internal() && visit(Visited::Row(row, record));
+            shown += usize::from(is_shown);
+            dead_rows = if is_shown { 0 } else { dead_rows + 1 };
             ControlFlow::Continue(())
         })?;
-        match seek_to {
-            Some(next) if next < *to => from = next,
-            _ => return result,
+        if let Some(run) = skipped {
+            turn.depend_on(Family::Data, &run.keys.start, &run.keys.end);
+            visit(Visited::Run(run));
+        }
+        match (skipped, seek_to) {
+            (Some(run), _) if scan.order.is_descending() => to = run.keys.start.clone(),
+            (Some(run), _) => from = run.keys.end.clone(),
+            (None, Some(next)) => from = next,
+            (None, None) => return result,
         }
     }
 }

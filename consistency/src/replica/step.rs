@@ -140,6 +140,14 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
+    /// Declares that this step depends on the records in a key range, although it does not read them. The range must not be empty.
+    pub(crate) fn depend_on(&self, family: Family, from: &Bytes, to: &Bytes) {
+        if self.written.range(family, from, to).next().is_some() {
+            self.has_read_own_writes.set(true);
+        }
+        self.reader.depend_on(family, from, to);
+    }
+
     /// Reads and decodes a record.
     pub(crate) fn load<T: Encode>(
         &self,

@@ -21,6 +21,7 @@
 //! | `intents` | The stored slots | `strong/intents.rs` |
 //! | `conflict log` | The stored conflicts | `maintenance/conflicts.rs` |
 //! | `tombstone times` | The stored rows | `maintenance/deleted.rs` |
+//! | `dead runs` | The stored rows | `dead_runs.rs` |
 //! | `empty slots` | The stored slots and rows | `maintenance/empty_slots.rs` |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -177,6 +178,7 @@ impl Replica {
             self.audit_intents(&stored, audit);
             self.audit_tombstone_times(&stored, audit);
             self.audit_empty_slots(&stored, audit);
+            self.audit_dead_runs(&stored, audit);
         }
         Ok(())
     }

@@ -4,8 +4,13 @@ use bytes::Bytes;
 
 use super::index::IndexQuery;
 use super::{Command, Scan};
+use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyRange, KeyspaceId, Order, Row, ShardId};
+use crate::session::Context;
+
+/// The bit in the encoded obstacle of a report that announces [`RangeReport::omitted`].
+const HAS_OMITTED: u8 = 8;
 
 /// A request that lists rows in the order of their *positions*. In a scan, a row's position is its storage key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,6 +28,17 @@ pub struct RangeRequest {
     pub round: u64,
     /// The range of one page. The voter ignores the limit.
     pub query: RangeQuery,
+    /// Only for a scan, and from stored format 5 on.
+    pub omission: Option<Omission>,
+}
+
+/// Lets a voter omit the deleted and expired rows whose state it knows to be chosen.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Omission {
+    /// The time at which the scan evaluates expiry.
+    pub moment: Hlc,
+    /// The rows to report in any case, because the serving replica has no proof that their state is chosen.
+    pub except: Vec<Row>,
 }
 
 /// A voter's state of the rows in a range.
@@ -40,6 +56,8 @@ pub struct RangeReport {
     pub next: Option<Bytes>,
     /// The reason why the report omits a shard of which the sender is a voter.
     pub obstacle: Option<RangeObstacle>,
+    /// Covers the rows that the voter has left out under an [`Omission`].
+    pub omitted: Option<Context>,
 }
 
 /// A voter's state of one row.
@@ -123,7 +141,11 @@ impl RangeQuery {
 impl Encode for RangeRequest {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.round);
-        out.bool(matches!(self.query, RangeQuery::Index(_)));
+        out.u8(match (&self.query, &self.omission) {
+            (RangeQuery::Scan(_), None) => 0,
+            (RangeQuery::Index(_), _) => 1,
+            (RangeQuery::Scan(_), Some(_)) => 2,
+        });
         match &self.query {
             RangeQuery::Index(query) => out.put(query),
             RangeQuery::Scan(scan) => {
@@ -131,21 +153,39 @@ impl Encode for RangeRequest {
                 out.put(&scan.range);
                 out.put(&scan.order);
                 out.number(scan.limit as u64);
+                if let Some(omission) = &self.omission {
+                    out.put(&omission.moment);
+                    out.list(omission.except.iter().cloned());
+                }
             }
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<RangeRequest> {
         let round = input.number("round")?;
-        let query = match input.bool("query")? {
-            true => RangeQuery::Index(input.get()?),
-            false => RangeQuery::Scan(Scan {
+        let what = "kind of range query";
+        let kind = input.u8(what)?;
+        let query = match kind {
+            1 => RangeQuery::Index(input.get()?),
+            0 | 2 => RangeQuery::Scan(Scan {
                 keyspace: KeyspaceId(input.small("keyspace")?),
                 range: input.get()?,
                 order: input.get()?,
                 limit: input.small("limit")?,
             }),
+            _ => return Err(DecodeError::Malformed { what }),
         };
-        Ok(RangeRequest { round, query })
+        let omission = match kind {
+            2 => Some(Omission {
+                moment: input.get()?,
+                except: input.list("rows")?,
+            }),
+            _ => None,
+        };
+        Ok(RangeRequest {
+            round,
+            query,
+            omission,
+        })
     }
 }
 
@@ -177,25 +217,36 @@ impl Encode for RangeReport {
         out.list(self.shards.iter().copied());
         out.list(self.rows.iter().cloned());
         out.option(self.next.as_ref());
-        out.u8(self.obstacle.map_or(0, |it| it as u8 + 1));
+        let flag = self.omitted.as_ref().map_or(0, |_| HAS_OMITTED);
+        out.u8(self.obstacle.map_or(0, |it| it as u8 + 1) | flag);
+        if let Some(omitted) = &self.omitted {
+            out.put(omitted);
+        }
     }
     fn decode(input: &mut Decoder) -> Decoded<RangeReport> {
-        let what = "obstacle";
-        Ok(RangeReport {
+        let mut report = RangeReport {
             round: input.number("round")?,
             keyspace: KeyspaceId(input.small("keyspace")?),
             shards: input.list("shards")?,
             rows: input.list("rows")?,
             next: input.option()?,
-            obstacle: match input.u8(what)? {
-                0 => None,
-                1 => Some(RangeObstacle::IndexBuilding),
-                2 => Some(RangeObstacle::Restarted),
-                3 => Some(RangeObstacle::Busy),
-                4 => Some(RangeObstacle::Damaged),
-                _ => return Err(DecodeError::Malformed { what }),
-            },
-        })
+            obstacle: None,
+            omitted: None,
+        };
+        let what = "obstacle and flags";
+        let flags = input.u8(what)?;
+        report.obstacle = match flags & !HAS_OMITTED {
+            0 => None,
+            1 => Some(RangeObstacle::IndexBuilding),
+            2 => Some(RangeObstacle::Restarted),
+            3 => Some(RangeObstacle::Busy),
+            4 => Some(RangeObstacle::Damaged),
+            _ => return Err(DecodeError::Malformed { what }),
+        };
+        if flags & HAS_OMITTED != 0 {
+            report.omitted = Some(input.get()?);
+        }
+        Ok(report)
     }
 }
 

@@ -19,6 +19,7 @@ mod canaries;
 mod caps;
 mod conflicts;
 mod contended;
+mod deleted_rows;
 mod differences;
 mod early_messages;
 mod error_tokens;

@@ -96,6 +96,17 @@ impl Overlay<'_> {
 }
 
 impl Reader for Overlay<'_> {
+    fn depend_on(&self, family: Family, from: &[u8], to: &[u8]) {
+        if from < to {
+            for write in self
+                .pending
+                .find_range(family, from, Some(to), Order::Ascending)
+            {
+                self.newest(write);
+            }
+        }
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
         if let Some(newest) = self.pending.find(family, key) {
             return Ok(self.newest(newest).cloned());

@@ -163,6 +163,7 @@ fn range_messages() -> [Message; 2] {
     let request = RangeRequest {
         round: 4,
         query: RangeQuery::Index(index_query()),
+        omission: None,
     };
     let row = RowReport {
         row: a_row(),
@@ -176,6 +177,7 @@ fn range_messages() -> [Message; 2] {
         rows: vec![row],
         next: Some("next".into()),
         obstacle: Some(RangeObstacle::Busy),
+        omitted: None,
     };
     [
         Message::ReadRange(Box::new(request)),

@@ -134,7 +134,8 @@ pub fn range_report(
     reader: &dyn Reader,
     request: &RangeRequest,
 ) -> Result<RangeReport, Damaged> {
-    replica.report_range(&Turn::new(now, reader), request, None)
+    let reported = replica.report_range(&Turn::new(now, reader), request, None);
+    reported.map(|(report, _)| report)
 }
 
 /// A storage key that is above a shard's internal rows, and below all of its other rows.

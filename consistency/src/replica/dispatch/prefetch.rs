@@ -291,8 +291,11 @@ impl Replica {
         let reader = self.listing_reader(query.extent().2, reads);
         let turn = Turn::new(now, &reader);
         let listing = match query {
-            RangeQuery::Scan(it) => {
-                self.list_scan(&turn, it, self.batches.listed_bytes, self.clock.moment(now))
+            RangeQuery::Scan(_) => {
+                let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
+                let listed =
+                    self.list_strong(&turn, query, bytes_max, at, self.omits_dead_rows(query));
+                listed.map(|(listing, _)| listing)
             }
             RangeQuery::Index(it) => self.list_entries(&turn, it, self.batches.listed_bytes),
         };
@@ -302,7 +305,11 @@ impl Replica {
             && !reader.has_missed()
         {
             let query = query.until(listing.next.as_ref());
-            let request = RangeRequest { round: 0, query };
+            let request = RangeRequest {
+                round: 0,
+                query,
+                omission: None,
+            };
             let _ = self.report_range(&turn, &request, Some(&listing.rows));
         }
     }

@@ -57,6 +57,8 @@ impl Reader for PrefetchReader<'_> {
         self.scan_ordered(family, from, to, Order::Ascending, visit)
     }
 
+    fn depend_on(&self, _: Family, _: &[u8], _: &[u8]) {}
+
     /// Requests ever larger parts of the range until `visit` breaks. `visit` must not read from this reader.
     fn scan_ordered(
         &self,

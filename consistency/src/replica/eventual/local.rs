@@ -21,7 +21,8 @@ use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
-use crate::replica::listing::{shown_row, visit_page};
+use crate::replica::dead_runs::{RunFinder, RunKind};
+use crate::replica::listing::{Visited, shown_row, visit_page};
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, overflow};
 use crate::replica::shard::PendingReply;
@@ -111,9 +112,10 @@ impl Replica {
         scan: &Scan,
         shard: ShardId,
     ) -> Result<Reply, Refusal> {
-        let (answer, seen) = self
+        let (answer, seen, runs) = self
             .read_page(turn, request, scan)
             .map_err(|damage| self.handle_damage(turn, damage))?;
+        self.remember_runs(RunKind::Local, runs);
         Ok(self.local_reply(turn, request, answer, &seen, shard))
     }
 
@@ -153,13 +155,13 @@ impl Replica {
         Ok(reply)
     }
 
-    /// Reads one page of a scan. Also returns the timestamps that the page adds to the session token.
+    /// Reads one page of a scan. Also returns the timestamps that the page adds to the session token, and its runs of dead rows.
     pub(crate) fn read_page(
         &self,
         turn: &Turn<'_>,
         request: &Request,
         scan: &Scan,
-    ) -> Result<(Answer, Context), Damaged> {
+    ) -> Result<(Answer, Context, RunFinder), Damaged> {
         #[cfg(feature = "mutants")]
         let scan = &Scan {
             order: self.mutate_scan_order(scan.order),
@@ -167,7 +169,17 @@ impl Replica {
         };
         let (mut rows, mut seen) = (Vec::new(), Context::new());
         let moment = self.moment_for(turn, request);
-        let visit = |row, record: Record| {
+        let mut runs = RunFinder::default();
+        let visit = |visited: Visited<'_>| {
+            let (row, record) = match visited {
+                Visited::Row(row, record) => (row, record),
+                Visited::Run(run) => {
+                    seen.join(&run.value.context);
+                    runs.pass(Some(run));
+                    return false;
+                }
+            };
+            runs.pass(self.run_of(&row, &record, moment).as_ref());
             let row = shown_row(row, &record.state, moment);
             let is_shown = row.is_some();
             // Add every visited row to the session token, because the session also observes the deletions of the rows that the page omits.
@@ -180,13 +192,14 @@ impl Replica {
             is_shown
         };
         let (visited_max, bytes_max) = (self.batches.listed_rows, self.batches.listed_bytes);
-        let unvisited = visit_page(turn, scan, visited_max, bytes_max, visit)?
+        let skips = Some(self.skips(RunKind::Local, moment));
+        let unvisited = visit_page(turn, scan, visited_max, bytes_max, skips, visit)?
             .filter(|_| rows.len() >= scan.limit || !self.rules.broken(Mutant::ShortPageEndsScan));
         let next = unvisited.as_ref().map(|key| scan.order.position_of(key));
         #[cfg(feature = "mutants")]
         let next = (next.zip(unvisited))
             .map(|(position, key)| self.mutate_page_position(position, scan.order, &key));
-        Ok((Answer::Page { rows, next }, seen))
+        Ok((Answer::Page { rows, next }, seen, runs))
     }
 
     /// The initial session token of a reply, which covers everything that the session has already seen.

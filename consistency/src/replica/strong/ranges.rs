@@ -12,9 +12,12 @@
 //! A quorum has accepted every completed strong write, so one of the reporting voters has that write in its row, or reports the row as
 //! unsettled. Each row is therefore linearizable, and so is the absence of a row. The page is not a snapshot.
 //!
+//! A scan leaves out the deleted and expired rows whose state is known to be chosen (`ranges/omission.rs`).
+//!
 //! The protocol compares rows, and not log positions. A voter's rows can be ahead of its positions after a row copy or a repair. A lagging
 //! replica also need not catch up before it serves the page.
 
+mod omission;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +30,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
+use crate::replica::dead_runs::RunKind;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::pending::{FinishedPart, JobId};
@@ -37,7 +41,7 @@ use crate::request::{Found, Level, Path, Receipt, ScannedRow};
 use crate::session::Context;
 use crate::unstable::index::{Index, IndexPage, IndexedRow};
 use crate::unstable::range::{
-    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };
 use crate::unstable::{Answer, Command, Message, Reason, Refusal, Reply, Request};
 
@@ -61,6 +65,8 @@ struct Round {
     /// The definition, for an index query.
     index: Option<Index>,
     own: Listing,
+    /// Covers the dead rows that `own` omits. `None` if the replicas omit no rows in this round.
+    omitted: Option<Context>,
     /// The time at which the round evaluates expiry. The request advances the clocks of the voters to it.
     moment: Hlc,
     reports: BTreeMap<NodeId, RangeReport>,
@@ -129,13 +135,25 @@ impl Replica {
             return self.finish(turn, id, Err(refusal));
         }
         let moment = self.clock.read(turn.now);
-        let own = match self.list(turn, &query, self.batches.listed_bytes, moment) {
-            Ok(listing) => listing,
-            Err(damage) => {
-                let refusal = self.handle_damage(turn, damage);
-                return self.finish(turn, id, Err(refusal));
-            }
-        };
+        let omits = self.omits_dead_rows(&query);
+        let (own, runs) =
+            match self.list_strong(turn, &query, self.batches.listed_bytes, moment, omits) {
+                Ok(listed) => listed,
+                Err(damage) => {
+                    let refusal = self.handle_damage(turn, damage);
+                    return self.finish(turn, id, Err(refusal));
+                }
+            };
+        let omitted = omits.then(|| runs.context());
+        self.remember_runs(RunKind::Chosen, runs);
+        let dead = own
+            .rows
+            .iter()
+            .filter(|it| !it.record.state.is_found(moment));
+        let omission = omits.then(|| Omission {
+            moment,
+            except: dead.map(|it| it.row.clone()).collect(),
+        });
         let timeouts = shards
             .iter()
             .map(|it| self.attempt_timeout(now, *it, attempts.into()));
@@ -143,6 +161,7 @@ impl Replica {
         let request = RangeRequest {
             round: self.fresh_round(),
             query: query.until(own.next.as_ref()),
+            omission,
         };
         let index = match &query {
             RangeQuery::Scan(_) => None,
@@ -153,6 +172,7 @@ impl Replica {
             query,
             index,
             own,
+            omitted,
             moment,
             reports: BTreeMap::new(),
             until,
@@ -228,6 +248,7 @@ impl Replica {
         let Listing {
             rows: own,
             mut next,
+            ..
         } = std::mem::take(&mut round.own);
         let (range, order, _) = round.query.extent();
         if !self.rules.broken(Mutant::StrongScanPassesReport) {
@@ -254,7 +275,16 @@ impl Replica {
             }
         }
         let may_be_in_page = |row: &&Row| round.index.is_some() || passed.contains(row.as_bytes());
-        doubted.extend(unread.into_iter().filter(may_be_in_page).cloned());
+        for row in unread.into_iter().filter(may_be_in_page) {
+            match self.confirm_omitted(turn, &round, row) {
+                Some(run) => context.join(&run.value.context),
+                None => doubted.push(row.clone()),
+            }
+        }
+        let omitted = round.reports.values().map(|it| &it.omitted);
+        for seen in omitted.chain([&round.omitted]).flatten() {
+            context.join(seen);
+        }
         if let RangeQuery::Index(query) = &round.query {
             context.join(&self.removals_before(query, next.as_ref()));
         }
@@ -440,6 +470,7 @@ impl Replica {
 
     /// Restarts all rounds, because the voters have changed.
     pub(super) fn restart_ranges(&mut self, turn: &mut Turn<'_>) {
+        self.dead_runs.clear(RunKind::Chosen);
         for id in Vec::from_iter(self.strong.ranges.rounds.keys().copied()) {
             self.restart_range(turn, id);
         }

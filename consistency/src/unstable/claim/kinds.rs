@@ -347,6 +347,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             rows: Vec::new(),
             next: None,
             obstacle: None,
+            omitted: None,
         }),
         _ => return None,
     })

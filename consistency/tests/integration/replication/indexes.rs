@@ -164,7 +164,11 @@ fn scans_reports_and_backfills_seek_past_internal_rows() {
     let mut part = query_all(&by_key(1));
     part.shards = vec![shard];
     for query in [RangeQuery::Scan(scan), RangeQuery::Index(part)] {
-        let request = RangeRequest { round: 1, query };
+        let request = RangeRequest {
+            round: 1,
+            query,
+            omission: None,
+        };
         let report =
             inspection::range_report(&bench.replica, bench.now, &bench.disk, &request).unwrap();
         assert_eq!((report.obstacle, report.next), (None, None));

@@ -24,6 +24,8 @@ pub(crate) struct Disk {
     damaged: BTreeSet<Key>,
     /// The total size of the values that were written.
     pub(crate) written_bytes: usize,
+    /// The number of records that scans have visited.
+    pub(crate) scanned: Cell<usize>,
 }
 
 impl Disk {
@@ -123,6 +125,13 @@ impl Disk {
 }
 
 impl Reader for Disk {
+    fn depend_on(&self, family: Family, from: &[u8], to: &[u8]) {
+        let is_inside = |key: &Key| key.0 == family && *from <= key.1[..] && key.1[..] < *to;
+        if self.pending.keys().any(is_inside) {
+            self.used_pending.set(true);
+        }
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
         let key = (family, Bytes::copy_from_slice(key));
         self.look(&key)?;
@@ -169,6 +178,7 @@ impl Reader for Disk {
         }
         for (key, value) in order.arrange(rows.into_iter()) {
             self.look(key)?;
+            self.scanned.set(self.scanned.get() + 1);
             if let Some(value) = value
                 && visit(&key.1, value.clone()).is_break()
             {

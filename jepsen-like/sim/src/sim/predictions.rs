@@ -242,6 +242,10 @@ impl CheckedReader<'_> {
 }
 
 impl Reader for CheckedReader<'_> {
+    fn depend_on(&self, family: Family, from: &[u8], to: &[u8]) {
+        self.disk.depend_on(family, from, to);
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, Damaged> {
         self.check(family, key);
         self.disk.get(family, key)

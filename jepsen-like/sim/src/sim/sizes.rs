@@ -88,6 +88,7 @@ impl Sizes {
         let batches = &mut self.batches;
         lower(&mut batches.listed_rows, 330, [2, 5], random);
         lower(&mut batches.listed_bytes, 330, [100, 300], random);
+        (batches.dead_run_rows, batches.dead_run_bytes) = (2, 1000);
     }
 
     /// Shrinks the steps of index passes, and the reports of voters. A report that does not fit fails its query, so few runs lower those

@@ -275,3 +275,15 @@ fn the_core_sees_a_read_failure_as_damage_and_the_driver_gets_the_original_error
     let overlay = Overlay::new(&Unreadable, &pending);
     scan(&overlay).expect("a pending write hides a damaged record");
 }
+
+#[test]
+fn a_dependency_on_a_range_touches_only_its_pending_writes() {
+    let (store, mut pending) = (memory(), Pending::default());
+    pending.push(1, &[write("b", None)]);
+    pending.push(2, &[write("c", Some("new"))]);
+    let overlay = Overlay::new(&*store, &pending);
+    overlay.depend_on(Family::Data, b"a", b"b");
+    assert_eq!(overlay.touched_pending(), None);
+    overlay.depend_on(Family::Data, b"a", b"c");
+    assert_eq!(overlay.touched_pending(), Some(1));
+}

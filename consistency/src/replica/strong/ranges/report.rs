@@ -19,11 +19,12 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
+use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::step::{Turn, damaged};
 use crate::unstable::Message;
 use crate::unstable::range::{
-    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };
 use crate::version::Ballot;
 
@@ -64,17 +65,21 @@ impl Replica {
             self.hasten_slot_scan(turn.now.monotonic);
         }
         match self.report_range(turn, request, own) {
-            Ok(report) => self.send(turn, from, Message::RangeReport(report)),
+            Ok((report, runs)) => {
+                self.remember_runs(RunKind::Chosen, runs);
+                self.send(turn, from, Message::RangeReport(report));
+            }
             Err(damage) => drop(self.handle_damage(turn, damage)),
         }
     }
 
+    /// Returns the report, and the runs of the dead rows that it omits.
     pub(crate) fn report_range(
         &self,
         turn: &Turn<'_>,
         request: &RangeRequest,
         own: Option<&[ListedRow]>,
-    ) -> Result<RangeReport, Damaged> {
+    ) -> Result<(RangeReport, RunFinder), Damaged> {
         let mut query = request.query.clone();
         let mut report = RangeReport {
             round: request.round,
@@ -83,6 +88,7 @@ impl Replica {
             rows: Vec::new(),
             next: None,
             obstacle: None,
+            omitted: None,
         };
         let votes_on = |shard: &ShardId| {
             self.shards
@@ -106,19 +112,18 @@ impl Replica {
             query.shards.clone_from(&report.shards);
         }
         if report.shards.is_empty() {
-            return Ok(report);
+            return Ok((report, RunFinder::default()));
         }
         report.shards.sort_unstable();
-        let listing = match own {
-            Some(_) => Listing::default(),
-            // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
-            None => self.list(turn, &query, 2 * self.batches.listed_bytes, Hlc::ZERO)?,
+        let (listing, runs) = match own {
+            Some(_) => (Listing::default(), RunFinder::default()),
+            None => self.list_reported(turn, &query, request.omission.as_ref())?,
         };
         let unsettled = match self.unsettled_rows(turn, &query.until(listing.next.as_ref()))? {
             Ok(rows) => rows,
             Err(obstacle) => {
                 (report.shards, report.obstacle) = (Vec::new(), Some(obstacle));
-                return Ok(report);
+                return Ok((report, runs));
             }
         };
         let mut rows: BTreeMap<Row, (u64, RowStatus)> = unsettled
@@ -150,10 +155,35 @@ impl Replica {
             })
             .collect();
         report.next = listing.next;
-        Ok(report)
+        report.omitted = Some(runs.context()).filter(|it| !it.is_empty());
+        Ok((report, runs))
     }
 
-    fn status_of(
+    /// Lists the rows that this voter reports to another replica.
+    fn list_reported(
+        &self,
+        turn: &Turn<'_>,
+        query: &RangeQuery,
+        omission: Option<&Omission>,
+    ) -> Result<(Listing, RunFinder), Damaged> {
+        // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
+        let bytes_max = 2 * self.batches.listed_bytes;
+        let at = omission.map_or(Hlc::ZERO, |it| it.moment);
+        let (mut listing, runs) =
+            self.list_strong(turn, query, bytes_max, at, omission.is_some())?;
+        for row in omission.into_iter().flat_map(|it| &it.except) {
+            if let Some(record) = self.record(turn, row)?.filter(|it| !it.retired) {
+                listing.rows.push(ListedRow {
+                    position: row.as_bytes().clone(),
+                    row: row.clone(),
+                    record,
+                });
+            }
+        }
+        Ok((listing, runs))
+    }
+
+    pub(super) fn status_of(
         &self,
         turn: &Turn<'_>,
         row: &Row,

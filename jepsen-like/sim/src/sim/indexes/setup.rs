@@ -158,6 +158,7 @@ fn shrink_batches(batches: &mut BatchSizes, random: &mut Random) {
     draw(&mut batches.index_marker_bytes, 1, 1000);
     draw(&mut batches.listed_rows, 1, 4);
     draw(&mut batches.range_reads, 1, 3);
+    (batches.dead_run_rows, batches.dead_run_bytes) = (2, 1000);
 }
 
 /// Selects the run's only loss of data, and disables the faults that the guarantees do not cover together with it.

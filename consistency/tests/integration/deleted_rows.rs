@@ -1,0 +1,224 @@
+//! Tests that scans skip the deleted and expired rows that an earlier scan has passed, and that skipping changes no result.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::key::{KeyRange, KeyspaceId, NodeId, Order, RegionId, Row};
+#[cfg(feature = "mutants")]
+use hansa_consistency::mutants::Mutant;
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::replica::{BatchSizes, Retention};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::{Answer, Command, Reply, Request, Scan};
+
+use crate::support::cluster::{Cluster, FORMAT, topology};
+
+const NODE: NodeId = NodeId(0);
+const REGISTERS: KeyspaceId = KeyspaceId(0);
+/// Its rows expire after 30 seconds.
+const LEASES: KeyspaceId = KeyspaceId(4);
+
+const ROWS: usize = 60;
+const RUN_ROWS: usize = 8;
+const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
+const ORDERS: [Order; 2] = [Order::Ascending, Order::Descending];
+
+/// The rows of one partition key, numbered in the order of the scan.
+struct Queue {
+    cluster: Cluster,
+    keyspace: KeyspaceId,
+    level: Level,
+    order: Order,
+}
+
+impl Queue {
+    fn new(rules: Rules, level: Level, order: Order) -> Queue {
+        Queue::in_format(FORMAT, rules, level, order)
+    }
+
+    fn in_format(format: u8, rules: Rules, level: Level, order: Order) -> Queue {
+        let mut cluster = Cluster::in_format(format, Retention::default(), rules, topology(3, 1));
+        let mut sizes = BatchSizes::default();
+        sizes.dead_run_rows = RUN_ROWS;
+        (0..3).for_each(|node| cluster.resize(NodeId(node), sizes));
+        Queue {
+            cluster,
+            keyspace: REGISTERS,
+            level,
+            order,
+        }
+    }
+
+    fn row(&self, number: usize) -> Row {
+        let place = match self.order.is_descending() {
+            true => 999 - number,
+            false => number,
+        };
+        let sort = format!("{place:03}");
+        Row::new(self.keyspace, 1, b"queue", sort.as_bytes(), None).unwrap()
+    }
+
+    fn run(&mut self, command: Command, level: Level) -> Reply {
+        let cluster = &mut self.cluster;
+        let deadline = cluster.now + Duration::from_secs(5);
+        let id = cluster.ask(NODE, Request::new(command, level, deadline));
+        cluster.run_until_answered(id, deadline);
+        cluster.outcomes.remove(&id).unwrap().1.unwrap()
+    }
+
+    fn wait(&mut self, seconds: u64) {
+        let until = self.cluster.now + Duration::from_secs(seconds);
+        self.cluster.run_until(until);
+    }
+
+    fn put(&mut self, number: usize) {
+        self.run(Command::Put(self.row(number), "item".into()), self.level);
+    }
+
+    fn delete(&mut self, number: usize) -> Reply {
+        self.run(Command::Delete(self.row(number)), self.level)
+    }
+
+    /// Deletes the first [`ROWS`] rows, puts the next row, and scans once. Returns the reply to the last delete.
+    fn with_deleted_rows(&mut self) -> Reply {
+        (0..ROWS).for_each(|number| self.put(number));
+        self.put(ROWS);
+        for number in 0..ROWS - 1 {
+            self.delete(number);
+        }
+        let last = self.delete(ROWS - 1);
+        self.wait(1);
+        assert_eq!(self.head().0, Some(self.row(ROWS)));
+        last
+    }
+
+    /// Scans for the first row. Also returns the reply, and the most records that a node has scanned meanwhile.
+    fn head(&mut self) -> (Option<Row>, Reply, usize) {
+        let range = KeyRange::sort_keys(&self.row(0), b"", (Bound::Unbounded, Bound::Unbounded));
+        let scan = Scan::new(self.keyspace, &range, self.order, 1);
+        for machine in self.cluster.machines.values() {
+            machine.disk.scanned.set(0);
+        }
+        let reply = self.run(Command::Scan(scan), self.level);
+        let Answer::Page { rows, .. } = &reply.answer else {
+            panic!("{reply:?}");
+        };
+        let row = rows.first().map(|it| it.row.clone());
+        let machines = self.cluster.machines.values();
+        let scanned = machines.map(|it| it.disk.scanned.get()).max().unwrap();
+        (row, reply, scanned)
+    }
+}
+
+fn all_scans() -> impl Iterator<Item = (Level, Order)> {
+    LEVELS
+        .into_iter()
+        .flat_map(|level| ORDERS.map(|order| (level, order)))
+}
+
+#[test]
+fn the_head_of_a_queue_costs_the_same_after_any_number_of_deletes() {
+    for (level, order) in all_scans() {
+        let mut queue = Queue::new(Rules::default(), level, order);
+        queue.put(0);
+        let mut costly = 0;
+        for number in 0..ROWS {
+            queue.put(number + 1);
+            let (row, _, scanned) = queue.head();
+            assert_eq!(row, Some(queue.row(number)));
+            costly += usize::from(scanned > 2 * RUN_ROWS);
+            queue.delete(number);
+        }
+        // Background work can scan the store during a strong scan.
+        assert!(costly <= 3, "{level:?} {order:?}: {costly}");
+    }
+}
+
+#[test]
+fn expired_rows_are_skipped_like_deleted_rows() {
+    for (level, order) in all_scans() {
+        let mut queue = Queue::new(Rules::default(), level, order);
+        queue.keyspace = LEASES;
+        (0..ROWS).for_each(|number| queue.put(number));
+        assert_eq!(queue.head().0, Some(queue.row(0)));
+        queue.wait(31);
+        queue.put(ROWS);
+        queue.wait(1);
+        let scans = [queue.head(), queue.head(), queue.head()];
+        assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
+        assert!(scans[0].2 >= ROWS && scans[1].2.min(scans[2].2) <= RUN_ROWS);
+    }
+}
+
+fn shows_row_written_into_run(rules: Rules, level: Level, order: Order) -> bool {
+    let mut queue = Queue::new(rules, level, order);
+    queue.with_deleted_rows();
+    queue.put(ROWS / 2);
+    queue.wait(1);
+    let is_shown = queue.head().0 == Some(queue.row(ROWS / 2));
+    queue.delete(ROWS / 2);
+    queue.wait(1);
+    let scans = [queue.head(), queue.head()];
+    assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
+    assert!(scans[0].2.min(scans[1].2) <= RUN_ROWS);
+    is_shown
+}
+
+#[test]
+fn a_row_that_is_written_into_a_run_is_shown_and_the_rest_is_still_skipped() {
+    for (level, order) in all_scans() {
+        assert!(shows_row_written_into_run(Rules::default(), level, order));
+    }
+}
+
+/// Whether a scan that skips a run returns a token that covers its last delete. The live row is older than that delete.
+fn token_covers_run(rules: Rules, level: Level) -> bool {
+    let mut queue = Queue::new(rules, level, Order::Ascending);
+    let deleted = queue.with_deleted_rows().context.get(RegionId(0));
+    queue.head().1.context.get(RegionId(0)) >= deleted
+}
+
+#[test]
+fn the_token_of_a_scan_covers_the_deletes_that_it_skips() {
+    assert!(token_covers_run(Rules::default(), Level::Session));
+}
+
+fn absorbs_eventual_deletes(rules: Rules) -> bool {
+    let mut queue = Queue::new(rules, Level::Eventual, Order::Ascending);
+    queue.with_deleted_rows();
+    queue.run(Command::Get(queue.row(ROWS)), Level::Strong);
+    queue.wait(1);
+    queue.level = Level::Strong;
+    queue.head().1.receipt.absorbed
+}
+
+#[test]
+fn a_strong_scan_absorbs_the_eventual_deletes_that_an_eventual_scan_skips() {
+    assert!(absorbs_eventual_deletes(Rules::default()));
+}
+
+#[test]
+fn a_strong_scan_reads_all_tombstones_before_stored_format_5() {
+    let mut queue = Queue::in_format(FORMAT_4, Rules::default(), Level::Strong, Order::Ascending);
+    queue.with_deleted_rows();
+    let (row, reply, scanned) = queue.head();
+    assert_eq!(row, Some(queue.row(ROWS)));
+    assert!(scanned >= ROWS && reply.receipt.wan_round_trips == 1);
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn the_mutants_of_skipped_rows_are_detected() {
+    let rules = Rules::without(Mutant::DeadRunSurvivesWrite);
+    for level in LEVELS {
+        assert!(!shows_row_written_into_run(rules, level, Order::Ascending));
+    }
+    assert!(!token_covers_run(
+        Rules::without(Mutant::DeadRunNotInToken),
+        Level::Session
+    ));
+    assert!(!absorbs_eventual_deletes(Rules::without(
+        Mutant::StrongScanOmitsUnchosen
+    )));
+}
