@@ -7,6 +7,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::{Admitted, Client, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
+use http::StatusCode;
 use serde::Serialize;
 
 use crate::audit::Trail;
@@ -54,7 +55,47 @@ pub(crate) fn end<T>(admitted: Admitted, result: Result<T>) -> Result<T> {
     result
 }
 
-impl Call<'_> {
+/// Converts the result of a request to a response without headers.
+pub(crate) fn http_response(served: Result<Vec<u8>>) -> http::Response<Vec<u8>> {
+    let error = match served {
+        Ok(json) => return http::Response::new(json),
+        Err(error) => error,
+    };
+    let mut response = http::Response::new(error.to_json().to_string().into_bytes());
+    *response.status_mut() =
+        StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    response
+}
+
+impl<'a> Call<'a> {
+    /// Begins the audit record and the time limit of a request. The call has no retries and no session until the caller sets them.
+    pub(crate) fn begin(
+        service: &'a Service,
+        client: Client,
+        target: &str,
+        region: &'a str,
+    ) -> Result<Call<'a>> {
+        let node = &service.node;
+        let trail = Trail::new(node, &client, target);
+        node.check_serving()
+            .inspect_err(|it| trail.end(it.reason))?;
+        Ok(Call {
+            service,
+            trail,
+            native: Native {
+                client: Some(client.clone()),
+                ..Native::new(node)
+            },
+            client,
+            attempt: Attempt::ONLY,
+            id: None,
+            region,
+            host: "",
+            reads: at(Level::Eventual),
+            served: Mutex::default(),
+        })
+    }
+
     /// Looks up a table for a request on items. `name` is the parameter `TableName`.
     pub(crate) async fn table(
         &self,

@@ -15,13 +15,13 @@ use serde::de::DeserializeOwned;
 
 use self::tables::{create, describe, tags, update};
 use crate::call::{Call, Response};
-use crate::error::{Error, Result, invalid};
+use crate::error::{Error, Result, ensure, invalid, outcome};
 use crate::item;
 
 /// A larger body is parsed while another thread takes over the runtime's tasks.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-type Handler = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
+type Function = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
 
 /// The limit for operations that write at most one item. It allows for that item and for the values of the expressions.
 const ONE_ITEM_BYTES_MAX: usize = 4 << 20;
@@ -36,57 +36,91 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     }
 }
 
+/// The content of a request, which decides the limit of its size.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    ManyItems,
+    OneItem,
+    NoItems,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Handler {
+    content: Content,
+    function: Function,
+}
+
+impl Handler {
+    pub(crate) fn check_size(self, bytes: usize) -> Result<()> {
+        ensure!(
+            self.content == Content::ManyItems || bytes <= ONE_ITEM_BYTES_MAX,
+            invalid(format!(
+                "Item size has exceeded the maximum allowed size: this kind of request can have at most {ONE_ITEM_BYTES_MAX} bytes"
+            ))
+        );
+        ensure!(
+            self.content != Content::NoItems || bytes <= DEFINITION_BYTES_MAX,
+            invalid(format!(
+                "A request without items can have at most {DEFINITION_BYTES_MAX} bytes"
+            ))
+        );
+        Ok(())
+    }
+
+    /// Serves a request, and records its outcome. Returns the JSON of the response.
+    pub(crate) async fn run<'a>(self, call: &'a Call<'a>, json: &'a [u8]) -> Result<Vec<u8>> {
+        self.check_size(json.len())
+            .inspect_err(|it| call.trail.end(it.reason))?;
+        let response = (self.function)(call, json).await;
+        call.trail.end(outcome(&response));
+        Ok(response?.finish())
+    }
+}
+
 macro_rules! handle {
-    ($function:path $(, $argument:expr)?) => {
-        |call, body| async move { $function(call, parse(body)? $(, $argument)?).await }.boxed()
+    ($content:ident, $function:path $(, $argument:expr)?) => {
+        Handler {
+            content: Content::$content,
+            function: |call, body| async move { $function(call, parse(body)? $(, $argument)?).await }.boxed(),
+        }
     };
 }
 
-/// Looks up the value of the header `X-Amz-Target`, for a body of this size.
-pub(crate) fn handler(target: &str, bytes: usize) -> Result<Handler> {
+/// Looks up the value of the header `X-Amz-Target`.
+pub(crate) fn handler(target: &str) -> Result<Handler> {
     let operation = match target.split_once('.') {
         Some(("DynamoDB_20120810" | "DynamoDBStreams_20120810", operation)) => operation,
         _ => "",
     };
     Ok(match operation {
-        "BatchWriteItem" => handle!(batches::write),
-        "TransactWriteItems" => handle!(transactions::write),
-        _ if bytes > ONE_ITEM_BYTES_MAX => {
-            return Err(invalid(format!(
-                "Item size has exceeded the maximum allowed size: this kind of request can have at most {ONE_ITEM_BYTES_MAX} bytes"
-            )));
-        }
-        "GetItem" => handle!(get::get_item),
-        "PutItem" => handle!(writes::write_item, writes::Kind::Put),
-        "UpdateItem" => handle!(writes::write_item, writes::Kind::Update),
-        "DeleteItem" => handle!(writes::write_item, writes::Kind::Delete),
-        "Query" => handle!(query::query),
-        "Scan" => handle!(query::scan),
-        "BatchGetItem" => handle!(batches::get),
-        "TransactGetItems" => handle!(transactions::get),
-        _ if bytes > DEFINITION_BYTES_MAX => {
-            return Err(invalid(format!(
-                "A request without items can have at most {DEFINITION_BYTES_MAX} bytes"
-            )));
-        }
-        "CreateTable" => handle!(create::create_table),
-        "UpdateTable" => handle!(update::update_table),
-        "DeleteTable" => handle!(update::delete_table),
-        "UpdateTimeToLive" => handle!(update::update_time_to_live),
-        "DescribeTable" => handle!(describe::table),
-        "ListTables" => handle!(describe::list_tables),
-        "DescribeTimeToLive" => handle!(describe::time_to_live),
-        "DescribeContinuousBackups" => handle!(describe::continuous_backups),
-        "UpdateContinuousBackups" => handle!(describe::keep_continuous_backups),
-        "DescribeEndpoints" => handle!(describe::endpoints),
-        "DescribeLimits" => handle!(describe::limits),
-        "TagResource" => handle!(tags::add),
-        "UntagResource" => handle!(tags::remove),
-        "ListTagsOfResource" => handle!(tags::list),
-        "ListStreams" => handle!(streams::list),
-        "DescribeStream" => handle!(streams::describe),
-        "GetShardIterator" => handle!(streams::iterators::shard_iterator),
-        "GetRecords" => handle!(streams::iterators::get_records),
+        "BatchWriteItem" => handle!(ManyItems, batches::write),
+        "TransactWriteItems" => handle!(ManyItems, transactions::write),
+        "GetItem" => handle!(OneItem, get::get_item),
+        "PutItem" => handle!(OneItem, writes::write_item, writes::Kind::Put),
+        "UpdateItem" => handle!(OneItem, writes::write_item, writes::Kind::Update),
+        "DeleteItem" => handle!(OneItem, writes::write_item, writes::Kind::Delete),
+        "Query" => handle!(OneItem, query::query),
+        "Scan" => handle!(OneItem, query::scan),
+        "BatchGetItem" => handle!(OneItem, batches::get),
+        "TransactGetItems" => handle!(OneItem, transactions::get),
+        "CreateTable" => handle!(NoItems, create::create_table),
+        "UpdateTable" => handle!(NoItems, update::update_table),
+        "DeleteTable" => handle!(NoItems, update::delete_table),
+        "UpdateTimeToLive" => handle!(NoItems, update::update_time_to_live),
+        "DescribeTable" => handle!(NoItems, describe::table),
+        "ListTables" => handle!(NoItems, describe::list_tables),
+        "DescribeTimeToLive" => handle!(NoItems, describe::time_to_live),
+        "DescribeContinuousBackups" => handle!(NoItems, describe::continuous_backups),
+        "UpdateContinuousBackups" => handle!(NoItems, describe::keep_continuous_backups),
+        "DescribeEndpoints" => handle!(NoItems, describe::endpoints),
+        "DescribeLimits" => handle!(NoItems, describe::limits),
+        "TagResource" => handle!(NoItems, tags::add),
+        "UntagResource" => handle!(NoItems, tags::remove),
+        "ListTagsOfResource" => handle!(NoItems, tags::list),
+        "ListStreams" => handle!(NoItems, streams::list),
+        "DescribeStream" => handle!(NoItems, streams::describe),
+        "GetShardIterator" => handle!(NoItems, streams::iterators::shard_iterator),
+        "GetRecords" => handle!(NoItems, streams::iterators::get_records),
         other => return Err(unsupported(other)),
     })
 }

@@ -3,7 +3,7 @@
 mod encoding;
 mod signature;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -12,15 +12,15 @@ use hansa_node::unstable::endpoint::{Endpoint, LocalNode, Rejection, level_name}
 use hansa_proto::v1::{Level, RequestOptions};
 use http::header::{CONNECTION, CONTENT_TYPE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response};
 
 use self::signature::{Signature, http_date};
-use crate::audit::{Trail, is_write};
-use crate::call::{Call, Service};
+use crate::audit::is_write;
+use crate::call::{Call, Service, http_response};
 use crate::catalog::Catalog;
-use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid, outcome};
+use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
 use crate::maintenance::{Maintenance, followers};
-use crate::native::{Native, at, lock};
+use crate::native::{at, lock};
 use crate::operations;
 use crate::retries::{Attempt, Rejections, WriteId};
 
@@ -93,53 +93,63 @@ impl Endpoint for Service {
         body: std::result::Result<Vec<u8>, Rejection>,
     ) -> BoxFuture<'static, Response<Vec<u8>>> {
         async move {
-            let mut response = Response::default();
-            let attempt = is_write(target(&head)).then(|| {
-                self.rejections
-                    .begin(Attempt::of(|name| header(&head, name)))
-            });
-            let mut served = match body {
-                Ok(body) => {
-                    self.serve(&head, &body, attempt, response.headers_mut())
-                        .await
-                }
+            let (attempt, mut headers) = (self.attempt(&head), HeaderMap::new());
+            let served = match body {
+                Ok(body) => self.serve(&head, &body, attempt, &mut headers).await,
                 Err(rejection) => Err(error_of(rejection)),
             };
-            // The retry must open a new connection, which a load balancer can give to another node.
-            if served.as_ref().is_err_and(|it| it.status() == 503) {
-                response
-                    .headers_mut()
-                    .insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            if let Some(attempt) = attempt {
-                served = self.rejections.end(attempt, served);
-            }
-            let body = served.unwrap_or_else(|error| {
-                *response.status_mut() = StatusCode::from_u16(error.status())
-                    .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-                error.to_json().to_string().into()
-            });
-            let headers = response.headers_mut();
-            headers.insert(
-                CONTENT_TYPE,
-                HeaderValue::from_static("application/x-amz-json-1.0"),
-            );
-            // The SDKs correct their clocks by this header, so it must not come from this machine's clock.
-            let now = self.node.dates().earlier_ms() / 1000;
-            add_header(headers, "date", http_date(now as i64));
-            headers.insert("x-amz-crc32", crc32fast::hash(&body).into());
-            add_header(
-                headers,
-                "x-amzn-requestid",
-                format!("{:032X}", rand::random::<u128>()),
-            );
-            response.map(|()| body)
+            self.finish(attempt, served, headers)
         }
         .boxed()
     }
 }
 
 impl Service {
+    /// Returns `None` unless the request is a write.
+    fn attempt(&self, head: &Parts) -> Option<Attempt> {
+        is_write(target(head)).then(|| {
+            self.rejections
+                .begin(Attempt::of(|name| header(head, name)))
+        })
+    }
+
+    fn finish(
+        &self,
+        attempt: Option<Attempt>,
+        mut served: Result<Vec<u8>>,
+        mut headers: HeaderMap,
+    ) -> Response<Vec<u8>> {
+        // The retry must open a new connection, which a load balancer can give to another node.
+        if served.as_ref().is_err_and(|it| it.status() == 503) {
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(attempt) = attempt {
+            served = self.rejections.end(attempt, served);
+        }
+        let mut response = http_response(served);
+        headers.insert(
+            CONTENT_TYPE,
+            HeaderValue::from_static("application/x-amz-json-1.0"),
+        );
+        // The SDKs correct their clocks by this header, so it must not come from this machine's clock.
+        let now = self.node.dates().earlier_ms() / 1000;
+        add_header(&mut headers, "date", http_date(now as i64));
+        headers.insert("x-amz-crc32", crc32fast::hash(response.body()).into());
+        add_header(
+            &mut headers,
+            "x-amzn-requestid",
+            format!("{:032X}", rand::random::<u128>()),
+        );
+        *response.headers_mut() = headers;
+        response
+    }
+
+    /// The earlier and the later of the cluster's two times, as Unix time in seconds.
+    fn now(&self) -> [i64; 2] {
+        let dates = self.node.dates();
+        [dates.earlier_ms(), dates.later_ms()].map(|ms| (ms / 1000) as i64)
+    }
+
     /// `attempt` is given for a write.
     async fn serve(
         &self,
@@ -149,50 +159,30 @@ impl Service {
         headers: &mut HeaderMap,
     ) -> Result<Vec<u8>> {
         let target = target(head);
-        operations::handler(target, body.len())?;
+        let handler = operations::handler(target)?;
+        handler.check_size(body.len())?;
         let signature = Signature::parse(head)?;
-        let verify = |secret: &str| {
-            let dates = self.node.dates();
-            let now = [dates.earlier_ms(), dates.later_ms()].map(|ms| (ms / 1000) as i64);
-            signature.verify(head, body, secret, now)
-        };
+        let verify = |secret: &str| signature.verify(head, body, secret, self.now());
         let client = self
             .node
             .identify(&head.extensions, signature.key_id, verify)
             .await?;
-        let trail = Trail::new(&self.node, &client, target);
-        self.node
-            .check_serving()
-            .inspect_err(|it| trail.end(it.reason))?;
+        let mut call = Call::begin(self, client, target, signature.region)?;
         // The signature covers the bytes that were sent, and the operation's size limit also applies after decompression.
         let decoded =
-            encoding::decode(&head.headers, body).inspect_err(|it| trail.end(it.reason))?;
-        let body: &[u8] = &decoded.json;
-        let handler =
-            operations::handler(target, body.len()).inspect_err(|it| trail.end(it.reason))?;
-        let call = Call {
-            service: self,
-            native: Native {
-                client: Some(client.clone()),
-                ..Native::new(&self.node)
-            },
-            attempt: attempt.unwrap_or(Attempt::ONLY),
-            id: attempt
-                .filter(|_| self.node.writes_format_5())
-                .and_then(|it| WriteId::new(it, client.name(), target, body)),
-            client,
-            region: signature.region,
-            host: header(head, "host").unwrap_or_default(),
-            reads: self
-                .read_options(head, headers)
-                .inspect_err(|it| trail.end(it.reason))?,
-            trail,
-            served: Mutex::default(),
-        };
-        let response = handler(&call, body).await;
-        call.trail.end(outcome(&response));
+            encoding::decode(&head.headers, body).inspect_err(|it| call.trail.end(it.reason))?;
+        let json: &[u8] = &decoded.json;
+        call.attempt = attempt.unwrap_or(Attempt::ONLY);
+        call.id = attempt
+            .filter(|_| self.node.writes_format_5())
+            .and_then(|it| WriteId::new(it, call.client.name(), target, json));
+        call.host = header(head, "host").unwrap_or_default();
+        call.reads = self
+            .read_options(head, headers)
+            .inspect_err(|it| call.trail.end(it.reason))?;
+        let served = handler.run(&call, json).await;
         self.add_session(&call, headers);
-        Ok(response?.finish())
+        served
     }
 
     fn read_options(&self, head: &Parts, response: &mut HeaderMap) -> Result<RequestOptions> {
