@@ -14,6 +14,7 @@ use crate::audit::Trail;
 use crate::catalog::Catalog;
 use crate::constraints::{ACCOUNT, table_name};
 use crate::error::{Error, Result, outcome};
+use crate::format::FormatHistory;
 use crate::native::{Native, at, lock};
 use crate::retries::{Attempt, Rejections, WriteId};
 use crate::table::Table;
@@ -24,6 +25,7 @@ pub(crate) struct Service {
     pub(crate) node: LocalNode,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) writers: Arc<Writers>,
+    pub(crate) format: Arc<FormatHistory>,
     pub(crate) rejections: Rejections,
 }
 

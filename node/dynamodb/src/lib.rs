@@ -18,6 +18,7 @@
 //! | `table.rs`, `records.rs` | The stored forms of definitions, items and stream records |
 //! | `invalid_rows.rs` | Rows of a table that are not valid items |
 //! | `native.rs` | The node's operations |
+//! | `format.rs` | The switch to stored format 5 |
 //! | `streams.rs` | The storage of streams |
 //! | `catalog.rs` | The definitions of all tables |
 //! | `retries.rs` | The attempts of an SDK's call |
@@ -40,6 +41,7 @@ mod constraints;
 mod digest;
 mod error;
 mod expression;
+mod format;
 mod future_times;
 mod invalid_rows;
 mod item;

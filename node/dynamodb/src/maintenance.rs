@@ -21,6 +21,7 @@ use crate::catalog::rows::{self, Kind, Statistics, address};
 use crate::catalog::{Catalog, DeletedTable};
 use crate::error::{CONDITION_FAILED, Result};
 use crate::expression::{Condition, Operand, Path};
+use crate::format::FormatHistory;
 use crate::future_times::is_future;
 use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
@@ -62,6 +63,7 @@ pub(crate) struct Maintenance {
     node: LocalNode,
     catalog: Arc<Catalog>,
     writers: Arc<Writers>,
+    format: Arc<FormatHistory>,
     /// The names of the jobs that are running or waiting on this node.
     started: Mutex<BTreeSet<String>>,
     turns: Semaphore,
@@ -69,11 +71,17 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     /// Runs until the future is dropped.
-    pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>, writers: Arc<Writers>) {
+    pub(crate) async fn run(
+        node: LocalNode,
+        catalog: Arc<Catalog>,
+        writers: Arc<Writers>,
+        format: Arc<FormatHistory>,
+    ) {
         let this = Arc::new(Maintenance {
             node,
             catalog,
             writers,
+            format,
             started: Mutex::default(),
             turns: Semaphore::new(JOBS_AT_ONCE),
         });
@@ -102,9 +110,7 @@ impl Maintenance {
                 .ok()
         };
         for table in self.catalog.known_tables() {
-            if !self.node.writes_format_5() {
-                self.writers.note_format_4();
-            }
+            self.format.note(self.node.writes_format_5());
             self.catalog.complete(&table);
             let job = format!(
                 "{}/{}",

@@ -31,17 +31,20 @@ const STALENESS: &str = "x-hansa-max-staleness-ms";
 /// Creates a node's endpoint, and starts its background tasks on the current runtime.
 pub fn start(node: LocalNode) -> Arc<dyn Endpoint> {
     let (catalog, writers) = (Catalog::new(node.clone()), Arc::default());
+    let format = Arc::default();
     tokio::spawn(Arc::clone(&catalog).keep_lease());
     tokio::spawn(Maintenance::run(
         node.clone(),
         Arc::clone(&catalog),
         Arc::clone(&writers),
+        Arc::clone(&format),
     ));
     tokio::spawn(followers::run(node.clone(), Arc::clone(&catalog)));
     Arc::new(Service {
         node,
         catalog,
         writers,
+        format,
         rejections: Rejections::default(),
     })
 }

@@ -222,7 +222,7 @@ pub(super) async fn write(call: &Call<'_>, mut request: Request<Write>) -> Resul
         let token = match token.as_deref().zip(claimant) {
             Some((token, claimant)) => {
                 let name = [call.client.name(), token];
-                Some(Token::new(native, writers, name, claimant, &mutations).await?)
+                Some(Token::new(native, &call.service.format, name, claimant, &mutations).await?)
             }
             None => None,
         };

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::{try_join, try_join_all};
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::{Level, ReplyHeader};
 
+use super::Mutation;
 use super::markers::{self, Claimant, is_applied};
-use super::{Mutation, Writers};
 use crate::catalog::rows::{DEFAULT_KEYSPACE, REGIONAL_KEYSPACE};
 use crate::digest::digest;
 use crate::error::Result;
+use crate::format::{FormatHistory, OldMarkers};
 use crate::native::{Access, Native, Row, at};
 use crate::table::Address;
 
@@ -41,43 +43,74 @@ fn keyspaces<'a>(node: &LocalNode, mutations: &'a [Mutation]) -> BTreeSet<&'a st
     used.first().copied().into_iter().chain(shared).collect()
 }
 
+/// Returns the markers of a token in one keyspace, and whether the nearest replicas show that the token was used.
+async fn markers_in(
+    native: &Native,
+    keyspace: &str,
+    key: &Bytes,
+    format: &FormatHistory,
+) -> Result<(Vec<(Row, Access)>, bool)> {
+    let writes_format_5 = native.node.writes_format_5();
+    let old_markers = format.old_markers(writes_format_5);
+    let old = Address {
+        keyspace: keyspace.to_owned(),
+        key: key.clone(),
+        sort: Bytes::new(),
+    };
+    let new = match writes_format_5 {
+        true => Some(markers::row(
+            keyspace,
+            native.node.shard_of(keyspace, key)?,
+            digest(&[key]),
+        )),
+        false => None,
+    };
+    let read_old = async {
+        match old_markers {
+            OldMarkers::Expired => Ok(false),
+            _ => native
+                .get(&old, at(Level::Eventual))
+                .await
+                .map(|it| it.value.is_some()),
+        }
+    };
+    let read_new = async {
+        match &new {
+            None => Ok(false),
+            Some(row) => native
+                .get_internal(row, false)
+                .await
+                .map(|it| is_applied(&it)),
+        }
+    };
+    let (has_old, has_new) = try_join(read_old, read_new).await?;
+    let old = (has_old || old_markers == OldMarkers::InUse).then_some(Row::Ordinary(old));
+    let rows = old.into_iter().chain(new.map(Row::Internal));
+    Ok((
+        rows.map(|it| (it, Access::Update)).collect(),
+        has_old || has_new,
+    ))
+}
+
 impl Token {
     pub(crate) async fn new(
         native: &Native,
-        writers: &Writers,
+        format: &FormatHistory,
         [user, token]: [&str; 2],
         claimant: Claimant,
         mutations: &[Mutation],
     ) -> Result<Token> {
-        let (node, mut rows, mut is_used) = (&native.node, Vec::new(), false);
         // No table's name has a `#`.
         let key = Bytes::from(format!("#token/{user}/{token}"));
-        for keyspace in keyspaces(node, mutations) {
-            let of_format_4 = Address {
-                keyspace: keyspace.to_owned(),
-                key: key.clone(),
-                sort: Bytes::new(),
-            };
-            let has_old = native
-                .get(&of_format_4, at(Level::Eventual))
-                .await?
-                .value
-                .is_some();
-            if has_old || !node.writes_format_5() || writers.has_recent_format_4() {
-                rows.push((of_format_4.into(), Access::Update));
-            }
-            is_used |= has_old;
-            if node.writes_format_5() {
-                let shard = node.shard_of(keyspace, &key)?;
-                let row = markers::row(keyspace, shard, digest(&[&key]));
-                is_used |= is_applied(&native.get_internal(&row, false).await?);
-                rows.push((row.into(), Access::Update));
-            }
+        let mut reads = Vec::new();
+        for keyspace in keyspaces(&native.node, mutations) {
+            reads.push(markers_in(native, keyspace, &key, format));
         }
+        let found = try_join_all(reads).await?;
         Ok(Token {
             claimant,
-            rows,
-            is_used,
+            is_used: found.iter().any(|it| it.1),
+            rows: found.into_iter().flat_map(|it| it.0).collect(),
         })
     }
 

@@ -35,9 +35,6 @@ const PLAIN_WRITES_OF_NODE_MIN: usize = 32;
 /// The counters of those writes. Items that share a counter get markers earlier.
 const COUNTERS: usize = 1 << 18;
 
-/// How long other nodes can lag behind this node's switch to stored format 5.
-const FORMAT_SPREADS_WITHIN: Duration = Duration::from_secs(30);
-
 /// The items that this node is writing.
 #[derive(Default)]
 pub(crate) struct Writers(Mutex<State>);
@@ -48,8 +45,6 @@ struct State {
     /// The items whose concurrent writes have ended, each with the time until which it stays busy.
     cooling: VecDeque<(Instant, Address)>,
     counts: Option<WriteCounts>,
-    /// The last time at which this node had tables in stored format 4.
-    format_4_at: Option<Instant>,
 }
 
 struct WriteCounts {
@@ -132,16 +127,6 @@ impl Writers {
         let counter = &mut counts.counters[counts.hasher.hash_one(address) as usize % COUNTERS];
         *counter = counter.saturating_add(1);
         usize::from(*counter) <= (PLAIN_WRITES_MAX / nodes.max(1)).max(PLAIN_WRITES_OF_NODE_MIN)
-    }
-
-    pub(crate) fn note_format_4(&self) {
-        lock(&self.0).format_4_at = Some(Instant::now());
-    }
-
-    /// Whether another node may still use the markers of stored format 4.
-    pub(super) fn has_recent_format_4(&self) -> bool {
-        let at = lock(&self.0).format_4_at;
-        at.is_some_and(|it| it.elapsed() < FORMAT_SPREADS_WITHIN)
     }
 
     pub(super) fn enter<'a>(&'a self, address: &'a Address) -> Writer<'a> {
