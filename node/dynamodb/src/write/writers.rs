@@ -7,6 +7,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,20 +38,58 @@ const COUNTERS: usize = 1 << 18;
 
 /// The items that this node is writing.
 #[derive(Default)]
-pub(crate) struct Writers(Mutex<State>);
+pub(crate) struct Writers {
+    state: Mutex<State>,
+    counts: WriteCounts,
+}
 
 #[derive(Default)]
 struct State {
     busy: HashMap<Address, BusyItem>,
     /// The items whose concurrent writes have ended, each with the time until which it stays busy.
     cooling: VecDeque<(Instant, Address)>,
-    counts: Option<WriteCounts>,
 }
 
 struct WriteCounts {
     since: Instant,
     hasher: RandomState,
-    counters: Vec<u8>,
+    /// Each has the number of its period in the high byte, and its count in the low byte. The numbers repeat, so an item can inherit an
+    /// old count, and get markers earlier.
+    counters: Vec<AtomicU16>,
+}
+
+impl Default for WriteCounts {
+    fn default() -> WriteCounts {
+        WriteCounts {
+            since: Instant::now(),
+            hasher: RandomState::new(),
+            counters: (0..COUNTERS).map(|_| AtomicU16::new(0)).collect(),
+        }
+    }
+}
+
+impl WriteCounts {
+    /// Returns whether the item may have another write without a marker. Only an item with many writes needs the number of nodes.
+    fn count(&self, address: &Address, nodes: impl FnOnce() -> usize) -> bool {
+        let counter = &self.counters[self.hasher.hash_one(address) as usize % COUNTERS];
+        let count = loop {
+            let old = counter.load(Ordering::Acquire);
+            // The clock is read after the counter, so a counter never returns to an earlier period.
+            let period = (self.since.elapsed().as_secs() / PLAIN_WRITES_PERIOD.as_secs()) as u8;
+            let count = match old.to_be_bytes() {
+                [counted_in, count] if counted_in == period => count.saturating_add(1),
+                _ => 1,
+            };
+            let new = u16::from_be_bytes([period, count]);
+            if counter
+                .compare_exchange(old, new, Ordering::AcqRel, Ordering::Acquire)
+                .is_ok()
+            {
+                break usize::from(count);
+            }
+        };
+        count <= PLAIN_WRITES_OF_NODE_MIN || count <= PLAIN_WRITES_MAX / nodes().max(1)
+    }
 }
 
 #[derive(Default)]
@@ -105,7 +144,9 @@ impl Writers {
     fn needs_marker(&self, native: &Native, mutation: &Mutation) -> Result<bool> {
         if mutation.id.is_none()
             || (mutation.returned != Returned::Old
-                && self.count_plain_write(&mutation.address, native.node.node_count()))
+                && self
+                    .counts
+                    .count(&mutation.address, || native.node.node_count()))
         {
             return Ok(false);
         }
@@ -113,24 +154,8 @@ impl Writers {
         Ok(voters.contains(&native.node.region()))
     }
 
-    /// Returns whether the item may have another write without a marker.
-    fn count_plain_write(&self, address: &Address, nodes: usize) -> bool {
-        let mut state = lock(&self.0);
-        state
-            .counts
-            .take_if(|it| it.since.elapsed() >= PLAIN_WRITES_PERIOD);
-        let counts = state.counts.get_or_insert_with(|| WriteCounts {
-            since: Instant::now(),
-            hasher: RandomState::new(),
-            counters: vec![0; COUNTERS],
-        });
-        let counter = &mut counts.counters[counts.hasher.hash_one(address) as usize % COUNTERS];
-        *counter = counter.saturating_add(1);
-        usize::from(*counter) <= (PLAIN_WRITES_MAX / nodes.max(1)).max(PLAIN_WRITES_OF_NODE_MIN)
-    }
-
     pub(super) fn enter<'a>(&'a self, address: &'a Address) -> Writer<'a> {
-        let (mut state, now) = (lock(&self.0), Instant::now());
+        let (mut state, now) = (lock(&self.state), Instant::now());
         while state.cooling.front().is_some_and(|it| it.0 <= now)
             && let Some((_, cooled)) = state.cooling.pop_front()
         {
@@ -152,7 +177,10 @@ impl Writers {
 
 impl Writer<'_> {
     fn with_item<T>(&self, access: impl FnOnce(&mut BusyItem) -> T) -> Option<T> {
-        lock(&self.writers.0).busy.get_mut(self.address).map(access)
+        lock(&self.writers.state)
+            .busy
+            .get_mut(self.address)
+            .map(access)
     }
 
     fn is_alone(&self) -> bool {
@@ -167,7 +195,7 @@ impl Writer<'_> {
 
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
-        let mut state = lock(&self.writers.0);
+        let mut state = lock(&self.writers.state);
         let Some(item) = state.busy.get_mut(self.address) else {
             return;
         };
@@ -211,12 +239,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn item_with_many_writes_needs_markers_until_the_period_ends() {
         let (writers, a) = (Writers::default(), address("a"));
-        let plain = (0..1000)
-            .filter(|_| writers.count_plain_write(&a, 2))
-            .count();
+        let plain = (0..1000).filter(|_| writers.counts.count(&a, || 2)).count();
         assert_eq!(plain, PLAIN_WRITES_MAX / 2);
         tokio::time::advance(PLAIN_WRITES_PERIOD).await;
-        assert!(writers.count_plain_write(&a, 2));
+        assert!(writers.counts.count(&a, || 2));
     }
 
     #[tokio::test(start_paused = true)]
@@ -227,7 +253,7 @@ mod tests {
         assert!(writers.enter(&a).is_alone());
         tokio::time::advance(CONTENTION_LASTS).await;
         assert!(writers.enter(&b).is_alone());
-        let state = lock(&writers.0);
+        let state = lock(&writers.state);
         assert!(state.busy.is_empty() && state.cooling.is_empty());
     }
 }
