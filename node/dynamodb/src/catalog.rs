@@ -14,7 +14,7 @@ pub(crate) mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::Level;
@@ -30,6 +30,16 @@ use crate::table::{Status, Table};
 
 /// How long a request waits for the catalog's quorum if it could also use the local replica.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long a listing of the local replica is reused. Without a quorum, that replica changes only while it catches up.
+const LISTING_LASTS: Duration = Duration::from_secs(5);
+
+/// The last result of listing the tables in the local replica.
+#[derive(Default)]
+pub(crate) struct Listing {
+    made_at: Option<Instant>,
+    tables: Vec<Arc<Table>>,
+}
 
 pub(crate) struct Catalog {
     node: LocalNode,
@@ -71,12 +81,22 @@ impl Catalog {
     }
 
     /// The tables in this node's copy. A node that has started without a quorum has no copy, and uses the local replica instead.
-    pub(crate) async fn probable_tables(&self) -> Vec<Arc<Table>> {
+    pub(crate) async fn probable_tables(&self, listing: &mut Listing) -> Vec<Arc<Table>> {
         let (mut tables, has_copy) = (self.known_tables(), lock(&self.copy).reloads > 0);
-        if !has_copy && self.lease.is_cut_off() {
-            let local = rows::list(&Native::new(&self.node), Kind::Table, Level::Eventual).await;
-            tables.extend(local.into_iter().flatten().map(Arc::new));
+        if has_copy || !self.lease.is_cut_off() {
+            *listing = Listing::default();
+            return tables;
         }
+        if listing
+            .made_at
+            .is_none_or(|it| it.elapsed() >= LISTING_LASTS)
+            && let Ok(local) =
+                rows::list::<Table>(&Native::new(&self.node), Kind::Table, Level::Eventual).await
+        {
+            listing.tables = local.into_iter().map(Arc::new).collect();
+            listing.made_at = Some(Instant::now());
+        }
+        tables.extend_from_slice(&listing.tables);
         tables
     }
 

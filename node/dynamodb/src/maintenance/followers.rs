@@ -8,7 +8,7 @@ use hansa_node::unstable::endpoint::LocalNode;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Listing};
 use crate::streams::follower::watch_lease;
 use crate::streams::rows::{ROWS_LAST, Shard, slices};
 use crate::table::{Stream, Table};
@@ -20,14 +20,14 @@ const LINGERS: Duration = Duration::from_secs(30);
 
 /// Runs the followers that this node's tables need, until the future is dropped.
 pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>) {
-    let mut tasks = JoinSet::new();
+    let (mut tasks, mut listing) = (JoinSet::new(), Listing::default());
     // The task of each slice, and the last time at which a table needed it.
     let mut slices: BTreeMap<(String, Shard), (AbortHandle, Instant)> = BTreeMap::new();
     loop {
         sleep(LOOK_EVERY).await;
         let is_serving = node.check_serving().is_ok();
         let tables = match is_serving {
-            true => catalog.probable_tables().await,
+            true => catalog.probable_tables(&mut listing).await,
             false => Vec::new(),
         };
         for (keyspace, shard) in needed_slices(&node, &tables) {
