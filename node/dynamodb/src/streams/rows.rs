@@ -213,9 +213,14 @@ impl Header {
     }
 }
 
-/// The time of the write in Unix milliseconds, and the packed records, from the value of a record row.
-pub(crate) fn records_of(value: &[u8]) -> Result<(u64, &[u8])> {
-    Ok((Header::of(value)?.time_ms(), split(value).1))
+/// The time of the write in Unix milliseconds, from the value of a record row.
+pub(crate) fn written_ms_of(value: &[u8]) -> Result<u64> {
+    Ok(Header::of(value)?.time_ms())
+}
+
+/// The packed records in the value of a record row.
+pub(crate) fn records_of(value: &[u8]) -> &[u8] {
+    split(value).1
 }
 
 fn split(value: &[u8]) -> (&[u8], &[u8]) {

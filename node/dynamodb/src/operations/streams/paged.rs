@@ -24,6 +24,7 @@ use crate::limits::{PAGE_BYTES_MAX, STREAM_RETENTION};
 use crate::records::{self, Record};
 use crate::streams::rows::{
     Entry, Lease, Name, Page, Progress, ROWS_LAST, Shard, StreamId, Tail, decode_row, records_of,
+    written_ms_of,
 };
 use crate::streams::store;
 use crate::table::{Stream, Table};
@@ -232,11 +233,11 @@ impl<'a> Rows<'a> {
         let Some(value) = self.expected(entry.id.row(entry.native_shard)).await? else {
             return Ok(None);
         };
-        let (written_ms, packed) = records_of(&value)?;
-        let mut records = records::unpack(packed)?;
+        let written_ms = written_ms_of(&value)?;
+        let mut records = records::unpack(records_of(&value))?;
         if let Some(replaced) = entry.replaces
             && let Some(value) = self.expected(replaced.row(entry.native_shard)).await?
-            && let Some(previous) = records::unpack(records_of(&value)?.1)?.pop()
+            && let Some(previous) = records::unpack(records_of(&value))?.pop()
         {
             rebase(&mut records, previous);
         }
