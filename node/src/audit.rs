@@ -109,7 +109,7 @@ impl Audit {
         }
         if let Some(subject) = call.as_mut().and_then(|it| it.subject.as_mut())
             && (counts.len() >= AUDIT_TABLE_COUNTS_MAX
-                || (subject.is_unverified
+                || (subject.is_missing
                     && self.missing_tables.fetch_add(1, Ordering::Relaxed)
                         >= AUDIT_MISSING_TABLES_MAX))
         {

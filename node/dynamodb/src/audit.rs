@@ -144,7 +144,7 @@ impl<'a> Trail<'a> {
     pub(crate) fn delegate(&self, table: &Table) -> AuditSubject {
         let mut tables = lock(&self.tables);
         let named = tables.iter_mut().find(|it| it.name == table.name);
-        let exists = named.as_ref().is_some_and(|it| it.keyspace.is_some());
+        let is_missing = named.as_ref().is_none_or(|it| it.keyspace.is_none());
         match named {
             Some(named) => named.is_recorded = true,
             None => tables.push(NamedTable {
@@ -153,7 +153,7 @@ impl<'a> Trail<'a> {
                 is_recorded: true,
             }),
         }
-        AuditSubject::of_table(self.operation.name, &table.name, exists)
+        AuditSubject::of_table(self.operation.name, &table.name, is_missing)
     }
 
     /// Sets the request's outcome: `ok`, or the reason of an error.
@@ -173,7 +173,7 @@ impl Drop for Trail<'_> {
         }
         for table in tables.iter().filter(|it| !it.is_recorded) {
             let keyspace = table.keyspace.as_deref();
-            let subject = AuditSubject::of_table(operation, &table.name, keyspace.is_some());
+            let subject = AuditSubject::of_table(operation, &table.name, keyspace.is_none());
             self.node
                 .audit(&self.client, command, keyspace, &subject, outcome);
         }

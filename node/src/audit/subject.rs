@@ -7,8 +7,8 @@ use std::sync::Arc;
 pub struct AuditSubject {
     pub(super) operation: &'static str,
     pub(super) table: Option<Arc<str>>,
-    /// Whether a client chose the table's name, without having the permission to create that table.
-    pub(super) is_unverified: bool,
+    /// Whether the table was not found, so that a client can have chosen any name.
+    pub(super) is_missing: bool,
 }
 
 impl AuditSubject {
@@ -17,16 +17,16 @@ impl AuditSubject {
         AuditSubject {
             operation,
             table: None,
-            is_unverified: false,
+            is_missing: false,
         }
     }
 
     /// An operation on a table, whose name must be validated. The log limits the lines for tables that do not exist.
-    pub fn of_table(operation: &'static str, table: &str, exists: bool) -> AuditSubject {
+    pub fn of_table(operation: &'static str, table: &str, is_missing: bool) -> AuditSubject {
         AuditSubject {
             operation,
             table: Some(table.into()),
-            is_unverified: !exists,
+            is_missing,
         }
     }
 }

@@ -179,7 +179,7 @@ fn invented_table_names_do_not_displace_existing_tables() {
             from: RegionId(0),
             did: "delete_table",
             keyspace: None,
-            subject: Some(AuditSubject::of_table("DeleteTable", table, exists)),
+            subject: Some(AuditSubject::of_table("DeleteTable", table, !exists)),
             outcome: "ACCESS_DENIED",
         });
     };
