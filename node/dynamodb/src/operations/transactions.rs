@@ -109,7 +109,7 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Read>) -> Result<R
         .native
         .transact(rows, 0, |values| Verdict::Commit(vec![None; values.len()]))
         .await;
-    let (values, header) = end_all(admitted, read.map_err(|it| error_of(it, tables.len())))?;
+    let (values, header) = end_all(admitted, read.map_err(|it| error_of(it, &tables)))?;
     call.note(&header);
     consumed.transactional = Some("ReadCapacityUnits");
     let (mut responses, mut bytes) = (Vec::new(), 0);

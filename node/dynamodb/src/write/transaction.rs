@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::{Observed, Write};
 use hansa_node::unstable::endpoint::{Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
@@ -15,6 +16,7 @@ use crate::item::size_of;
 use crate::limits::TRANSACTION_BYTES_MAX;
 use crate::native::{Access, Native, at};
 use crate::streams::recording::Recording;
+use crate::table::Table;
 
 pub(crate) struct Transaction {
     pub(crate) mutations: Vec<Mutation>,
@@ -65,9 +67,13 @@ pub(crate) fn unless_canceled<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
         .with("CancellationReasons", reasons.into()))
 }
 
-/// Converts the failure of a native transaction whose first rows are `count` items.
-pub(crate) fn error_of(failure: Failure, count: usize) -> Error {
-    if failure.reason == "LEVEL_NOT_SUPPORTED" && failure.message.contains("regional") {
+/// Converts the failure of a native transaction whose first rows are items of these tables.
+pub(crate) fn error_of(failure: Failure, tables: &[Arc<Table>]) -> Error {
+    let count = tables.len();
+    let is_mixed = tables
+        .windows(2)
+        .any(|it| it[0].is_regional != it[1].is_regional);
+    if is_mixed && failure.reason == Reason::LevelNotSupported.name() {
         return invalid("A transaction cannot combine regional tables with other tables");
     }
     let locked: Vec<usize> = failure
@@ -207,7 +213,12 @@ impl Transaction {
         native: &Native,
         failure: Failure,
     ) -> Result<(Outcome, ReplyHeader)> {
-        let error = error_of(failure, self.mutations.len());
+        let tables: Vec<_> = self
+            .mutations
+            .iter()
+            .map(|it| Arc::clone(&it.table))
+            .collect();
+        let error = error_of(failure, &tables);
         if error.reason != "CONTENDED" || error.may_have_applied() {
             return Err(error);
         }
