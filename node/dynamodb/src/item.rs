@@ -1,13 +1,15 @@
 //! Items and their attribute values. A [`Value`] is always normalized, so equal values have equal JSON.
 
+mod compact;
 mod json;
 mod number;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+pub(crate) use self::compact::{Map, Set};
 pub(crate) use self::json::parse;
 pub(crate) use self::number::Number;
 use crate::error::{Error, invalid};
@@ -20,9 +22,9 @@ pub(crate) enum Value {
     Bool(bool),
     Null,
     List(Vec<Value>),
-    Map(Item),
+    Map(Map),
     /// At least one element, all of the same type.
-    Set(BTreeSet<Scalar>),
+    Set(Set),
 }
 
 /// A value that can be a key or an element of a set.
@@ -119,7 +121,9 @@ impl Value {
             Value::Scalar(it) => it.size(),
             Value::Bool(_) | Value::Null => 1,
             Value::List(list) => 3 + list.len() + list.iter().map(Value::size).sum::<usize>(),
-            Value::Map(map) => 3 + map.len() + size_of(map),
+            Value::Map(map) => {
+                3 + map.len() + map.iter().map(|it| it.0.len() + it.1.size()).sum::<usize>()
+            }
             Value::Set(set) => set.iter().map(Scalar::size).sum(),
         }
     }
@@ -128,7 +132,7 @@ impl Value {
     pub(crate) fn depth(&self) -> usize {
         let below = match self {
             Value::List(list) => list.iter().map(Value::depth).max(),
-            Value::Map(map) => map.values().map(Value::depth).max(),
+            Value::Map(map) => map.iter().map(|it| it.1.depth()).max(),
             _ => None,
         };
         1 + below.unwrap_or(0)

@@ -46,6 +46,3 @@ pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) const SWITCH_TO_PAGES_AFTER: Duration = Duration::from_secs(20);
 /// The records in one row. Only regional tables and stored format 4 write more than one. Sequence numbers depend on this number.
 pub(crate) const STREAM_ROW_RECORDS_MAX: usize = 100;
-
-/// The maps and sets in one request. A small one takes about 50 times more memory than its JSON. DynamoDB has no such limit.
-pub(crate) const COLLECTIONS_MAX: usize = 250_000;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::item::{Item, Value};
+use crate::item::{Item, Map, Value};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Step {
@@ -21,7 +21,7 @@ pub(crate) struct Path {
 impl Step {
     fn get<'a>(&self, parent: &'a Value) -> Option<&'a Value> {
         match (self, parent) {
-            (Step::Name(name), Value::Map(map)) => map.get(&**name),
+            (Step::Name(name), Value::Map(map)) => map.get(name),
             (Step::Index(index), Value::List(list)) => list.get(*index),
             _ => None,
         }
@@ -29,7 +29,7 @@ impl Step {
 
     pub(super) fn get_mut<'a>(&self, parent: &'a mut Value) -> Option<&'a mut Value> {
         match (self, parent) {
-            (Step::Name(name), Value::Map(map)) => map.get_mut(&**name),
+            (Step::Name(name), Value::Map(map)) => map.get_mut(name),
             (Step::Index(index), Value::List(list)) => list.get_mut(*index),
             _ => None,
         }
@@ -118,10 +118,13 @@ impl Projection {
     }
 
     pub(crate) fn apply(&self, item: &Item) -> Item {
+        self.members(|name| item.get(name)).into_iter().collect()
+    }
+
+    /// The selected parts of the members that `get` looks up.
+    fn members<'a>(&self, get: impl Fn(&str) -> Option<&'a Value>) -> Vec<(String, Value)> {
         let selected = |(name, child): (&str, &Projection)| {
-            child
-                .select(item.get(name)?)
-                .map(|it| (name.to_owned(), it))
+            child.select(get(name)?).map(|it| (name.to_owned(), it))
         };
         self.named().filter_map(selected).collect()
     }
@@ -129,7 +132,7 @@ impl Projection {
     fn select(&self, value: &Value) -> Option<Value> {
         match value {
             _ if self.0.is_empty() => Some(value.clone()),
-            Value::Map(map) => Some(self.apply(map))
+            Value::Map(map) => Some(Map::from(self.members(|name| map.get(name))))
                 .filter(|it| !it.is_empty())
                 .map(Value::Map),
             _ => {

@@ -140,10 +140,10 @@ impl Update {
         };
         ensure!(current.type_name() == operand.type_name(), mismatch());
         Ok(match (action, current, operand) {
-            (Action::Delete(_), Value::Set(set), Value::Set(less)) => {
-                Some(set - less).filter(|it| !it.is_empty()).map(Value::Set)
-            }
-            (_, Value::Set(set), Value::Set(more)) => Some(Value::Set(set | more)),
+            (Action::Delete(_), Value::Set(set), Value::Set(less)) => Some(set.difference(less))
+                .filter(|it| !it.is_empty())
+                .map(Value::Set),
+            (_, Value::Set(set), Value::Set(more)) => Some(Value::Set(set.union(more))),
             (_, Value::List(list), Value::List(more)) => {
                 Some(Value::List([&list[..], more].concat()))
             }
@@ -194,12 +194,11 @@ fn check_parent(path: &Path, item: &Item) -> Result<()> {
 
 /// Sets or removes the value of a path. Returns `None` if the path has no parent.
 fn store(item: &mut Item, path: &Path, value: Option<Value>) -> Option<()> {
-    let store_in_map = |map: &mut Item, name: &str, value: Option<Value>| match value {
-        Some(value) => drop(map.insert(name.to_owned(), value)),
-        None => drop(map.remove(name)),
-    };
     let Some((last, steps)) = path.steps.split_last() else {
-        store_in_map(item, &path.attribute, value);
+        match value {
+            Some(value) => item.insert(path.attribute.to_string(), value),
+            None => item.remove(&*path.attribute),
+        };
         return Some(());
     };
     let parent = steps
@@ -208,7 +207,7 @@ fn store(item: &mut Item, path: &Path, value: Option<Value>) -> Option<()> {
             step.get_mut(parent)
         })?;
     match (last, parent) {
-        (Step::Name(name), Value::Map(map)) => store_in_map(map, name, value),
+        (Step::Name(name), Value::Map(map)) => map.store(name, value),
         (Step::Index(index), Value::List(list)) if *index < list.len() => {
             drop(list.splice(*index..=*index, value))
         }

@@ -1,7 +1,6 @@
 //! DynamoDB's JSON form of attribute values. Parsing also validates and normalizes them.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::fmt;
 
 use base64::Engine as _;
@@ -11,16 +10,16 @@ use serde::de::{self, DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visito
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Item, Scalar, Value, too_deep};
+use super::{Map, Scalar, Set, Value, too_deep};
 use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
-use crate::limits::{COLLECTIONS_MAX, ITEM_BYTES_MAX, NESTING_MAX};
+use crate::limits::{ITEM_BYTES_MAX, NESTING_MAX};
 
 /// Serde passes errors as text. This prefix marks those that are a `ValidationException`.
 const INVALID_MARK: &str = "\0";
 
 thread_local! {
-    /// The maps and sets that [`parse`] has built so far. Derived deserializers cannot pass such a counter along.
-    static COLLECTIONS: Cell<Option<usize>> = const { Cell::new(None) };
+    /// The values that enclose the parser's position. Derived deserializers cannot pass such a counter along.
+    static DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Parses a JSON object that can contain attribute values.
@@ -29,30 +28,14 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
         json.trim_ascii_start().starts_with(b"{"),
         Error::new(SERIALIZATION, "expected a JSON object")
     );
-    COLLECTIONS.set(Some(0));
-    let parsed = serde_json::from_slice(json);
-    COLLECTIONS.set(None);
-    parsed.map_err(translate)
-}
-
-fn count_collection(value: Value) -> Result<Value> {
-    if let (Value::Map(_) | Value::Set(_), Some(count)) = (&value, COLLECTIONS.get()) {
-        ensure!(
-            count < COLLECTIONS_MAX,
-            invalid(format!(
-                "A request can contain at most {COLLECTIONS_MAX} maps and sets; send fewer items"
-            ))
-        );
-        COLLECTIONS.set(Some(count + 1));
-    }
-    Ok(value)
+    DEPTH.set(0);
+    serde_json::from_slice(json).map_err(translate)
 }
 
 fn translate(error: serde_json::Error) -> Error {
     let text = error.to_string();
     match text.strip_prefix(INVALID_MARK) {
         Some(message) => invalid(message.rsplit_once(" at line ").map_or(message, |it| it.0)),
-        None if text.starts_with("recursion limit") => too_deep(),
         None => Error::new(SERIALIZATION, text),
     }
 }
@@ -96,7 +79,7 @@ fn binary(text: String) -> Result<Scalar> {
 
 fn set(texts: Vec<String>, element: ScalarParser, if_empty: &str) -> Result<Value> {
     ensure!(!texts.is_empty(), invalid_parameter(if_empty));
-    let elements: BTreeSet<Scalar> = texts.iter().cloned().map(element).collect::<Result<_>>()?;
+    let elements: Set = texts.iter().cloned().map(element).collect::<Result<_>>()?;
     match elements.first() {
         _ if elements.len() == texts.len() => Ok(Value::Set(elements)),
         Some(Scalar::Number(_)) => Err(invalid("Input collection contains duplicates")),
@@ -110,9 +93,8 @@ fn set(texts: Vec<String>, element: ScalarParser, if_empty: &str) -> Result<Valu
 /// Checks a list or a map. No valid request has a larger one.
 fn document(value: Value) -> Result<Value> {
     ensure!(value.size() <= ITEM_BYTES_MAX, too_large());
-    ensure!(value.depth() <= NESTING_MAX, too_deep());
     ensure!(
-        !matches!(&value, Value::Map(map) if map.contains_key("")),
+        !matches!(&value, Value::Map(map) if map.get("").is_some()),
         invalid_parameter("Empty attribute name")
     );
     Ok(value)
@@ -166,6 +148,7 @@ impl<'de, T: Element> Visitor<'de> for Elements<T> {
             ensure!(bytes <= ITEM_BYTES_MAX, pass(too_large()));
             self.0.push(element);
         }
+        self.0.shrink_to_fit();
         Ok(self)
     }
 }
@@ -173,6 +156,46 @@ impl<'de, T: Element> Visitor<'de> for Elements<T> {
 impl<'de, T: Element> Deserialize<'de> for Elements<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         deserializer.deserialize_seq(Elements(Vec::new()))
+    }
+}
+
+/// Reads the members of an object, and fails as soon as they exceed a size.
+pub(crate) struct Members<T> {
+    /// The size of a member, given its name and its value.
+    pub(crate) size: fn(&str, &T) -> usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) too_large: fn() -> Error,
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Members<T> {
+    type Value = Vec<(String, T)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(
+        self,
+        mut map: A,
+    ) -> std::result::Result<Self::Value, A::Error> {
+        let (mut members, mut bytes) = (Vec::new(), 0);
+        while let Some((name, value)) = map.next_entry::<String, T>()? {
+            bytes += (self.size)(&name, &value);
+            ensure!(bytes <= self.bytes_max, pass((self.too_large)()));
+            members.push((name, value));
+        }
+        Ok(members)
+    }
+}
+
+impl<'de> Deserialize<'de> for Map {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Map, D::Error> {
+        let members = Members::<Value> {
+            size: |name, value| name.len() + value.size() + 1,
+            bytes_max: ITEM_BYTES_MAX,
+            too_large,
+        };
+        deserializer.deserialize_map(members).map(Map::from)
     }
 }
 
@@ -207,7 +230,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
                     .map(|it| Value::List(it.0))
                     .map(document),
                 Tag::M => map
-                    .next_value::<Option<Item>>()?
+                    .next_value::<Option<Map>>()?
                     .map(Value::Map)
                     .map(document),
                 Tag::Bool => map.next_value::<Option<bool>>()?.map(Value::Bool).map(Ok),
@@ -232,16 +255,18 @@ impl<'de> Visitor<'de> for ValueVisitor {
                 "Supplied AttributeValue is empty, must contain exactly one of the supported datatypes",
             ))
         };
-        found
-            .unwrap_or_else(empty)
-            .and_then(count_collection)
-            .map_err(pass)
+        found.unwrap_or_else(empty).map_err(pass)
     }
 }
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Value, D::Error> {
-        deserializer.deserialize_map(ValueVisitor)
+        let depth = DEPTH.get();
+        ensure!(depth < NESTING_MAX, pass(too_deep()));
+        DEPTH.set(depth + 1);
+        let value = deserializer.deserialize_map(ValueVisitor);
+        DEPTH.set(depth);
+        value
     }
 }
 
@@ -262,6 +287,12 @@ impl Serialize for Scalar {
     }
 }
 
+impl Serialize for Map {
+    fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter().map(|it| (&it.0, &it.1)))
+    }
+}
+
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> std::result::Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(1))?;
@@ -272,7 +303,7 @@ impl Serialize for Value {
             Value::Null => map.serialize_value(&true),
             Value::List(it) => map.serialize_value(it),
             Value::Map(it) => map.serialize_value(it),
-            Value::Set(it) => map.serialize_value(it),
+            Value::Set(it) => map.serialize_value(&it[..]),
         }?;
         map.end()
     }

@@ -43,11 +43,9 @@ fn random_value(random: &mut StdRng, depth: u32) -> Value {
                 .map(|_| random_value(random, depth - 1))
                 .collect(),
         ),
-        _ => Value::Map(
-            (0..count)
-                .map(|_| (text(random), random_value(random, depth - 1)))
-                .collect(),
-        ),
+        _ => Value::Map(Map::from(Vec::from_iter(
+            (0..count).map(|_| (text(random), random_value(random, depth - 1))),
+        ))),
     }
 }
 
@@ -146,10 +144,65 @@ fn parsing_stops_before_a_request_expands_without_bound() {
         r#"{"S":"0123456789"},"#.repeat(50_000)
     );
     assert!(error(long_list).contains("Item size"));
-    let many_maps = format!(
-        "{{{}",
-        r#""a":{"M":{}},"#.repeat(crate::limits::COLLECTIONS_MAX + 1)
-    );
-    assert!(error(many_maps).contains("maps and sets"));
-    assert!(parse::<Item>(br#"{"a":{"M":{}}}"#).is_ok());
+    let member = format!(r#""a":{{"S":"{}"}},"#, "x".repeat(1000));
+    let large_map = format!(r#"{{"a":{{"M":{{{}"#, member.repeat(500));
+    assert!(error(large_map).contains("Item size"));
+    let deep_map = format!("{{{}\"a\":", r#""a":{"M":{"#.repeat(32));
+    assert_eq!(error(deep_map), too_deep().message);
+}
+
+/// The bytes that a value has allocated.
+fn heap_bytes(value: &Value) -> usize {
+    let of_scalar = |it: &Scalar| match it {
+        Scalar::String(it) => it.capacity(),
+        Scalar::Binary(it) => it.capacity(),
+        Scalar::Number(_) => 0,
+    };
+    match value {
+        Value::Scalar(it) => of_scalar(it),
+        Value::Bool(_) | Value::Null => 0,
+        Value::List(list) => {
+            list.capacity() * std::mem::size_of::<Value>()
+                + list.iter().map(heap_bytes).sum::<usize>()
+        }
+        Value::Map(map) => {
+            let below: usize = map
+                .iter()
+                .map(|it| it.0.capacity() + heap_bytes(&it.1))
+                .sum();
+            size_of_val(&map[..]) + below
+        }
+        Value::Set(set) => size_of_val(&set[..]) + set.iter().map(of_scalar).sum::<usize>(),
+    }
+}
+
+#[test]
+fn tree_takes_at_most_ten_times_the_memory_of_its_json() {
+    let nested =
+        |open: &str, close: &str| format!(r#"{}{{"S":""}}{}"#, open.repeat(30), close.repeat(30));
+    for element in [
+        r#"{"S":""}"#.to_owned(),
+        r#"{"M":{"a":{"N":"1"}}}"#.to_owned(),
+        r#"{"SS":["a"]}"#.to_owned(),
+        r#"{"NS":["1","2","3","4","5"]}"#.to_owned(),
+        nested(r#"{"M":{"a":"#, "}}"),
+        nested(r#"{"L":["#, "]}"),
+    ] {
+        let json = format!(r#"{{"L":[{}]}}"#, [element.as_str(); 65].join(","));
+        let bytes = heap_bytes(&parse(json.as_bytes()).unwrap());
+        assert!(bytes <= 10 * json.len(), "{bytes} bytes for {element}");
+    }
+}
+
+#[test]
+fn map_is_sorted_and_keeps_the_last_member_with_a_name() {
+    let json = br#"{"b":{"N":"1"},"a":{"N":"2"},"b":{"N":"3"}}"#;
+    let mut map: Map = parse(json).unwrap();
+    let text = |map: &Map| serde_json::to_string(map).unwrap();
+    assert_eq!(text(&map), r#"{"a":{"N":"2"},"b":{"N":"3"}}"#);
+    map.store("a", None);
+    map.store("z", None);
+    map.store("b", Some(Value::Null));
+    map.store("ab", Some(Value::Bool(true)));
+    assert_eq!(text(&map), r#"{"ab":{"BOOL":true},"b":{"NULL":true}}"#);
 }
