@@ -1,5 +1,7 @@
 //! The context of one request, and its response.
 
+mod response;
+
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -8,8 +10,8 @@ use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::{Admitted, Client, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
 use http::StatusCode;
-use serde::Serialize;
 
+pub(crate) use self::response::Response;
 use crate::audit::Trail;
 use crate::catalog::Catalog;
 use crate::constraints::{ACCOUNT, table_name};
@@ -63,7 +65,7 @@ pub(crate) fn http_response(served: Result<Vec<u8>>) -> http::Response<Vec<u8>> 
         Ok(json) => return http::Response::new(json),
         Err(error) => error,
     };
-    let mut response = http::Response::new(error.to_json().to_string().into_bytes());
+    let mut response = http::Response::new(error.to_json());
     *response.status_mut() =
         StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response
@@ -233,41 +235,6 @@ impl<'a> Call<'a> {
             "arn:aws:dynamodb:{}:{ACCOUNT}:table/{}",
             self.region, table.name
         )
-    }
-}
-
-/// The JSON object of a response. It is written directly, so that items are not copied into a tree first.
-#[derive(Default)]
-pub(crate) struct Response(Vec<u8>);
-
-impl Response {
-    pub(crate) fn of(name: &str, value: impl Serialize) -> Response {
-        Response::default().with(name, Some(value))
-    }
-
-    /// Adds a member, unless its value is `None`.
-    pub(crate) fn with(self, name: &str, value: Option<impl Serialize>) -> Response {
-        let Some(value) = value else { return self };
-        let mut response = self.with_json(name, &[]);
-        // Values with string keys can always be written to memory.
-        let _ = serde_json::to_writer(&mut response.0, &value);
-        response
-    }
-
-    /// Adds a member whose value is valid JSON. `name` needs no escapes.
-    pub(crate) fn with_json(mut self, name: &str, json: &[u8]) -> Response {
-        let opening: &[u8] = if self.0.is_empty() { b"{\"" } else { b",\"" };
-        self.0.reserve(name.len() + json.len() + 5);
-        [opening, name.as_bytes(), b"\":", json]
-            .into_iter()
-            .for_each(|it| self.0.extend_from_slice(it));
-        self
-    }
-
-    pub(crate) fn finish(mut self) -> Vec<u8> {
-        self.0
-            .extend_from_slice(if self.0.is_empty() { b"{}" } else { b"}" });
-        self.0
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use bytes::Bytes;
 use hansa_consistency::request::Applied;
 use hansa_node::unstable::endpoint::Failure;
 use serde_json::{Value as Json, json};
@@ -21,8 +22,8 @@ pub(crate) struct Error {
     pub(crate) reason: &'static str,
     /// Whether a key has the wrong attributes or types. In a transaction, this is the reason of one item instead of the request's error.
     pub(crate) is_schema_mismatch: bool,
-    /// A further member of the response.
-    detail: Option<Box<(&'static str, Json)>>,
+    /// The name and the JSON of a further member of the response.
+    detail: Option<Box<(&'static str, Bytes)>>,
 }
 
 pub(crate) const VALIDATION: &str = "ValidationException";
@@ -90,9 +91,9 @@ impl Error {
         }
     }
 
-    pub(crate) fn with(self, member: &'static str, value: Json) -> Error {
+    pub(crate) fn with(self, member: &'static str, json: Vec<u8>) -> Error {
         Error {
-            detail: Some(Box::new((member, value))),
+            detail: Some(Box::new((member, json.into()))),
             ..self
         }
     }
@@ -164,7 +165,7 @@ impl Error {
         }
     }
 
-    pub(crate) fn to_json(&self) -> Json {
+    pub(crate) fn to_json(&self) -> Vec<u8> {
         let namespace = match self.kind {
             VALIDATION => "com.amazon.coral.validate",
             THROTTLING | UNAVAILABLE => "com.amazon.coral.availability",
@@ -189,25 +190,31 @@ impl Error {
         )
     }
 
-    /// This error as the reason why one item has canceled a transaction.
-    pub(crate) fn to_cancellation_reason(&self) -> Json {
-        let code = match self.kind {
+    pub(crate) fn cancellation_code(&self) -> &'static str {
+        match self.kind {
             CONDITION_FAILED => "ConditionalCheckFailed",
             CONFLICT => "TransactionConflict",
             _ => "ValidationError",
-        };
-        self.add_detail(json!({"Code": code, "Message": self.message}))
+        }
+    }
+
+    /// The JSON of this error as the reason why one item has canceled a transaction.
+    pub(crate) fn to_cancellation_reason(&self) -> Vec<u8> {
+        self.add_detail(json!({"Code": self.cancellation_code(), "Message": self.message}))
     }
 
     pub(crate) fn transaction_conflict() -> Error {
         Error::new(CONFLICT, "Transaction is ongoing for the item").because("CONTENDED")
     }
 
-    fn add_detail(&self, mut object: Json) -> Json {
-        if let Some(detail) = &self.detail {
-            object[detail.0] = detail.1.clone();
-        }
-        object
+    /// `object` has at least one member.
+    fn add_detail(&self, object: Json) -> Vec<u8> {
+        let text = object.to_string();
+        let Some((name, json)) = self.detail.as_deref() else {
+            return text.into_bytes();
+        };
+        let start = format!("{},\"{name}\":", &text[..text.len() - 1]);
+        [start.as_bytes(), &json[..], &b"}"[..]].concat()
     }
 }
 

@@ -67,7 +67,7 @@ impl Table {
             "Table {table} has an invalid item, because another API has written it; replace it with PutItem or remove it with \
              DeleteItem, without a condition. Its key is {item_key}"
         ))
-        .with("Key", item_key)
+        .with("Key", item_key.to_string().into_bytes())
     }
 }
 
@@ -114,7 +114,8 @@ mod tests {
                 r#"{"p": {"S": "x"}, "r": {"N": "1"}}"#,
             ] {
                 let error = read(stored).unwrap_err();
-                assert_eq!(error.to_json()["Key"], key);
+                let body: serde_json::Value = serde_json::from_slice(&error.to_json()).unwrap();
+                assert_eq!(body["Key"], key);
                 assert!(error.message.ends_with(&valid), "{}", error.message);
             }
         }

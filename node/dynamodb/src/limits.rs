@@ -23,6 +23,9 @@ pub(crate) const SUBSTITUTIONS_BYTES_MAX: usize = 2 << 20;
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 pub(crate) const BATCH_GET_KEYS_MAX: usize = 100;
 pub(crate) const BATCH_GET_BYTES_MAX: usize = 16 << 20;
+/// The JSON after which a batch or a page ends early. DynamoDB's sizes do not bound the memory, because a number can take 64 times its size
+/// in JSON. This is twice the size of the largest batch, so that ordinary items reach DynamoDB's limits first.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 2 * BATCH_GET_BYTES_MAX;
 pub(crate) const BATCH_WRITES_MAX: usize = 25;
 pub(crate) const TRANSACTION_ITEMS_MAX: usize = 100;
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 4 << 20;

@@ -7,19 +7,20 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use tokio::task::block_in_place;
 
 use crate::error::{Error, Result, ensure, invalid};
-use crate::item::Item;
 use crate::limits::STORED_BYTES_MAX;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Record<'a> {
+pub(crate) struct Record {
     /// `INSERT`, `MODIFY` or `REMOVE`.
-    pub(crate) event: Cow<'a, str>,
-    pub(crate) keys: Cow<'a, Item>,
-    pub(crate) old: Option<Cow<'a, Item>>,
-    pub(crate) new: Option<Cow<'a, Item>>,
+    pub(crate) event: Cow<'static, str>,
+    /// The key and the images stay JSON, which a reader copies to its response.
+    pub(crate) keys: Box<RawValue>,
+    pub(crate) old: Option<Box<RawValue>>,
+    pub(crate) new: Option<Box<RawValue>>,
     /// Whether the item's time to live caused the change.
     pub(crate) is_expiry: bool,
 }
@@ -44,7 +45,7 @@ pub(crate) fn pack(json: Vec<u8>) -> Result<Bytes> {
     Ok(packed.into())
 }
 
-pub(crate) fn unpack(value: &[u8]) -> Result<Vec<Record<'static>>> {
+pub(crate) fn unpack(value: &[u8]) -> Result<Vec<Record>> {
     let mut inflated = Vec::new();
     if !value.starts_with(b"{") {
         GzDecoder::new(value)
@@ -59,4 +60,21 @@ pub(crate) fn unpack(value: &[u8]) -> Result<Vec<Record<'static>>> {
     })
     .into_iter();
     records.map(|it| it.map_err(Error::internal)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_keep_their_stored_form() {
+        let stored = [
+            r#"{"event":"INSERT","keys":{"p":{"S":"a"}},"old":null,"new":{"n":{"N":"1"},"p":{"S":"a"}},"is_expiry":false}"#,
+            r#"{"event":"REMOVE","keys":{"p":{"S":"a"}},"old":{"p":{"S":"a"}},"new":null,"is_expiry":true}"#,
+        ];
+        let records = unpack(stored.concat().as_bytes()).unwrap();
+        assert!(records[0].old.is_none() && records[1].new.is_none());
+        let written = records.iter().map(|it| serde_json::to_string(it).unwrap());
+        assert_eq!(Vec::from_iter(written), stored);
+    }
 }

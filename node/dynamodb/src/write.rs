@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::unstable::transaction::Write;
 use hansa_node::unstable::endpoint::{InternalRow, LocalNode};
-use serde_json::json;
+use serde_json::value::to_raw_value;
 
 pub(crate) use self::markers::Claimant;
 pub(crate) use self::tokens::Token;
@@ -242,7 +242,9 @@ impl Mutation {
             let error = Error::new(CONDITION_FAILED, "The conditional request failed")
                 .because("CONDITION_FAILED");
             return Err(match old.filter(|_| self.reports_item) {
-                Some(item) => error.with("Item", json!(*item)),
+                Some(item) => {
+                    error.with("Item", serde_json::to_vec(&*item).map_err(Error::internal)?)
+                }
                 None => error,
             });
         }
@@ -289,21 +291,24 @@ impl Mutation {
         // In a regional table, the new image can be the old image of a concurrent write's record.
         let may_become_old =
             self.table.is_regional && stream.paged_from_ms.is_some() && stream.view.contains("OLD");
+        let raw = |item: &Item| to_raw_value(item).map_err(Error::internal);
         let record = Record {
             event: Cow::Borrowed(match (old, new) {
                 (_, None) => "REMOVE",
                 (None, _) => "INSERT",
                 _ => "MODIFY",
             }),
-            keys: Cow::Owned(self.table.keys.key_of(&self.given)),
+            keys: raw(&self.table.keys.key_of(&self.given))?,
             old: old
                 .as_deref()
                 .filter(|_| stream.view.contains("OLD"))
-                .map(Cow::Borrowed),
+                .map(raw)
+                .transpose()?,
             new: new
                 .as_deref()
                 .filter(|_| stream.view.contains("NEW") || may_become_old)
-                .map(Cow::Borrowed),
+                .map(raw)
+                .transpose()?,
             is_expiry: matches!(self.change, Change::Expire),
         };
         serde_json::to_vec(&record).map_err(Error::internal)

@@ -33,7 +33,8 @@ struct Source<'a> {
 
 #[derive(Default)]
 struct Page {
-    items: Vec<Item>,
+    /// Has the open list `Items`, unless the request only counts.
+    response: Response,
     count: usize,
     scanned: usize,
     bytes: usize,
@@ -178,12 +179,18 @@ impl<'a> Source<'a> {
         if self.index.is_some_and(|it| it.is_local) {
             page.bytes += size_of(&item).saturating_sub(size);
         }
-        page.items.push(item);
+        page.response.push(&item);
     }
 
     /// Reads until the limit, the size of a page, the end, or half of the time limit.
-    async fn read(self, call: &Call<'_>, options: &PageOptions, query: &Body) -> Result<Page> {
-        let (mut page, mut token, mut size) = (Page::default(), Bytes::new(), 0);
+    async fn read(
+        self,
+        call: &Call<'_>,
+        options: &PageOptions,
+        query: &Body,
+        mut page: Page,
+    ) -> Result<Page> {
+        let (mut token, mut size) = (Bytes::new(), 0);
         loop {
             // The pages grow, because the scan of an index can skip any number of items.
             size = (options.limit - page.scanned)
@@ -203,7 +210,10 @@ impl<'a> Source<'a> {
                 let item = self.table.item_in(&row.key, &row.sort, value_of(row))?;
                 page.last_key = Some(self.position_of(&item));
                 self.add(&mut page, options, item);
-                if page.scanned == options.limit || page.bytes >= PAGE_BYTES_MAX {
+                if page.scanned == options.limit
+                    || page.bytes >= PAGE_BYTES_MAX
+                    || page.response.is_full()
+                {
                     return Ok(page);
                 }
             }
@@ -238,17 +248,25 @@ impl<'a> Source<'a> {
             call.read_options(options.is_consistent).level(),
             &[Verb::Scan],
         )?;
-        let page = match &query {
-            Some(query) => self.read(call, &options, query).await,
-            None => Ok(Page::default()),
+        let mut page = Page::default();
+        if !options.counts {
+            page.response.begin_list("Items");
+        }
+        let read = match &query {
+            Some(query) => self.read(call, &options, query, page).await,
+            None => Ok(page),
         };
-        let page = end(admitted, page)?;
+        let mut page = end(admitted, read)?;
+        if !options.counts {
+            page.response.end_list();
+        }
         options
             .consumed
             .read(self.table, self.index, page.bytes, options.is_consistent);
-        Ok(Response::of("Count", page.count)
+        Ok(page
+            .response
+            .with("Count", Some(page.count))
             .with("ScannedCount", Some(page.scanned))
-            .with("Items", (!options.counts).then_some(page.items))
             .with("LastEvaluatedKey", page.last_key)
             .with("ConsumedCapacity", options.consumed.single()))
     }

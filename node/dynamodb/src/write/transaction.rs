@@ -8,7 +8,6 @@ use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::{Observed, Write};
 use hansa_node::unstable::endpoint::{Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
-use serde_json::{Value as Json, json};
 
 use super::{Change, Effect, Images, Mutation, Token, Writers};
 use crate::error::{Error, Result, ensure, invalid};
@@ -49,22 +48,28 @@ pub(crate) fn unless_canceled<T>(results: Vec<Result<T>>) -> Result<Vec<T>> {
     let Some(first) = results.iter().find_map(|it| it.as_ref().err()) else {
         return results.into_iter().collect();
     };
-    let reason = |it: &Result<T>| {
-        it.as_ref()
-            .map_or_else(Error::to_cancellation_reason, |_| json!({"Code": "None"}))
-    };
-    let reasons: Vec<Json> = results.iter().map(reason).collect();
-    let codes: Vec<&str> = reasons
-        .iter()
-        .filter_map(|it| it["Code"].as_str())
-        .collect();
+    let (mut codes, mut reasons, reason) = (Vec::new(), Vec::new(), first.reason);
+    for result in results {
+        reasons.push(if codes.is_empty() { b'[' } else { b',' });
+        match result {
+            Ok(_) => {
+                codes.push("None");
+                reasons.extend_from_slice(br#"{"Code":"None"}"#);
+            }
+            Err(error) => {
+                codes.push(error.cancellation_code());
+                reasons.extend(error.to_cancellation_reason());
+            }
+        }
+    }
+    reasons.push(b']');
     let message = format!(
         "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
         codes.join(", ")
     );
     Err(Error::new("TransactionCanceledException", message)
-        .because(first.reason)
-        .with("CancellationReasons", reasons.into()))
+        .because(reason)
+        .with("CancellationReasons", reasons))
 }
 
 /// Converts the failure of a native transaction whose first rows are items of these tables.

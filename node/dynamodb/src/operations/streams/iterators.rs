@@ -136,7 +136,7 @@ pub(in crate::operations) async fn get_records(
             .map(|it| it.map(ShardIterator::Paged)),
     };
     let next = end(admitted, next)?.map(|it| it.encode()).transpose()?;
-    Ok(Response::of("Records", events.list).with("NextShardIterator", next))
+    Ok(events.into_response().with("NextShardIterator", next))
 }
 
 #[cfg(test)]

@@ -197,7 +197,7 @@ impl Reader<'_, '_> {
                     return Ok(());
                 }
                 self.events
-                    .push(record, sequence.0, sequence.0, value.written_ms);
+                    .push(record, sequence.0, sequence.0, value.written_ms)?;
                 self.position.is_at_horizon = false;
             }
         }

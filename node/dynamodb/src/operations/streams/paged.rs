@@ -124,7 +124,7 @@ pub(super) async fn read(
     };
     let has_ended = match reader.run(stream).await {
         // The next call reports the error, so the client gets the records before it.
-        Err(_) if !reader.events.list.is_empty() => false,
+        Err(_) if !reader.events.is_empty() => false,
         result => result?,
     };
     reader.position.issued_ms = 0;
@@ -228,25 +228,32 @@ impl<'a> Rows<'a> {
         Ok(low)
     }
 
-    /// The time and the records of an entry, or `None` if its row is missing.
-    async fn records(&self, entry: &Entry) -> Result<Option<(u64, Vec<Record<'static>>)>> {
+    /// The values of an entry's row and of the row that it replaces, or `None` if its row is missing.
+    async fn values(&self, entry: &Entry) -> Result<Option<(Bytes, Option<Bytes>)>> {
         let Some(value) = self.expected(entry.id.row(entry.native_shard)).await? else {
             return Ok(None);
         };
-        let written_ms = written_ms_of(&value)?;
-        let mut records = records::unpack(records_of(&value))?;
-        if let Some(replaced) = entry.replaces
-            && let Some(value) = self.expected(replaced.row(entry.native_shard)).await?
-            && let Some(previous) = records::unpack(records_of(&value))?.pop()
-        {
-            rebase(&mut records, previous);
-        }
-        Ok(Some((written_ms, records)))
+        let replaced = match entry.replaces {
+            Some(id) => self.expected(id.row(entry.native_shard)).await?,
+            None => None,
+        };
+        Ok(Some((value, replaced)))
     }
 }
 
+/// The records of an entry. Compressed records can be much larger than their row, so a reader unpacks one entry at a time.
+fn unpack(value: &[u8], replaced: Option<&[u8]>) -> Result<Vec<Record>> {
+    let mut records = records::unpack(records_of(value))?;
+    if let Some(replaced) = replaced
+        && let Some(previous) = records::unpack(records_of(replaced))?.pop()
+    {
+        rebase(&mut records, previous);
+    }
+    Ok(records)
+}
+
 /// Makes the first of these records start from the item that the `previous` record of the stream has left.
-fn rebase(records: &mut Vec<Record<'static>>, previous: Record<'static>) {
+fn rebase(records: &mut Vec<Record>, previous: Record) {
     let Some(first) = records.first_mut() else {
         return;
     };
@@ -361,7 +368,7 @@ impl Reader<'_, '_> {
         while let Some(rest) = page.entries.get(next.entry..).filter(|it| !it.is_empty()) {
             let (mut reads, mut bytes) = (Vec::new(), 0);
             for entry in rest.iter().take(ROWS_AT_ONCE.min(self.events.room())) {
-                reads.push(self.rows.records(entry));
+                reads.push(self.rows.values(entry));
                 bytes += entry.bytes;
                 if bytes >= PAGE_BYTES_MAX {
                     break;
@@ -372,7 +379,10 @@ impl Reader<'_, '_> {
             }
             for (entry, read) in rest.iter().zip(join_all(reads).await) {
                 let is_done = match read? {
-                    Some((written_ms, records)) => self.add(page, next, &records, written_ms),
+                    Some((value, replaced)) => {
+                        let records = unpack(&value, replaced.as_deref())?;
+                        self.add(page, next, &records, written_ms_of(&value)?)?
+                    }
                     None => self.skips_missing(page, entry)?,
                 };
                 if !is_done {
@@ -386,10 +396,16 @@ impl Reader<'_, '_> {
     }
 
     /// Adds the records of an entry from this place on. Returns whether all of them fit.
-    fn add(&mut self, page: &Page, from: Place, records: &[Record<'_>], written_ms: u64) -> bool {
+    fn add(
+        &mut self,
+        page: &Page,
+        from: Place,
+        records: &[Record],
+        written_ms: u64,
+    ) -> Result<bool> {
         for (index, record) in records.iter().enumerate().skip(from.record) {
             if self.events.is_full() {
-                return false;
+                return Ok(false);
             }
             let sequence = Sequence {
                 mark: PageMark::of(from.page, page),
@@ -399,12 +415,12 @@ impl Reader<'_, '_> {
             };
             let number = sequence.number(self.rows.shard);
             let event_id = digest(&[&self.rows.stream.to_bytes(), &number.to_be_bytes()]);
-            self.events.push(record, number, event_id, written_ms);
+            self.events.push(record, number, event_id, written_ms)?;
             let position = &mut self.position;
             (position.next, position.last) = (Some(sequence.place_after()), Some(sequence.mark));
             (position.is_at_horizon, position.skips_before_ms) = (false, 0);
         }
-        true
+        Ok(true)
     }
 
     /// Whether the reader can continue after an entry whose row is missing.
@@ -427,15 +443,16 @@ impl Reader<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::item::{Item, Value};
+    use serde_json::json;
+    use serde_json::value::to_raw_value;
 
-    fn record(event: &'static str, old: Option<u64>, new: Option<u64>) -> Record<'static> {
-        let image =
-            |number: u64| Cow::Owned(Item::from([("n".to_owned(), Value::number(number.into()))]));
+    use super::*;
+
+    fn record(event: &'static str, old: Option<u64>, new: Option<u64>) -> Record {
+        let image = |number: u64| to_raw_value(&json!({"n": {"N": number.to_string()}})).unwrap();
         Record {
             event: event.into(),
-            keys: Cow::Owned(Item::new()),
+            keys: to_raw_value(&json!({})).unwrap(),
             old: old.map(image),
             new: new.map(image),
             is_expiry: false,
