@@ -108,8 +108,14 @@ impl Constraints {
         value: &Option<Vec<T>>,
         range: RangeInclusive<usize>,
     ) {
-        if let Some(list) = value.as_ref().filter(|it| !range.contains(&it.len())) {
-            self.length(at, Some(&summary(list.len())), list.len(), range);
+        if let Some(list) = value {
+            self.list_length(at, list.len(), range);
+        }
+    }
+
+    pub(crate) fn list_length(&mut self, at: &str, length: usize, range: RangeInclusive<usize>) {
+        if !range.contains(&length) {
+            self.length(at, Some(&summary(length)), length, range);
         }
     }
 

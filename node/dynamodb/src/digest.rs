@@ -1,6 +1,53 @@
-//! Short digests for the names of rows. They are part of stored format 5.
+//! Digests for the names of rows, and for the requests that markers record. They are part of the stored format.
+
+use std::io;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use hansa_node::cipher::hex;
+use serde::Serialize;
+
+use crate::error::{Error, Result};
+
+/// The SHA-256 hash of the JSON of a list, which gets its members one at a time.
+pub(crate) struct ListHash {
+    context: Context,
+    is_empty: bool,
+}
+
+impl ListHash {
+    pub(crate) fn new() -> ListHash {
+        let mut context = Context::new(&SHA256);
+        context.update(b"[");
+        ListHash {
+            context,
+            is_empty: true,
+        }
+    }
+
+    pub(crate) fn push(&mut self, member: &impl Serialize) -> Result<()> {
+        if !std::mem::take(&mut self.is_empty) {
+            self.context.update(b",");
+        }
+        serde_json::to_writer(self, member).map_err(Error::internal)
+    }
+
+    /// Returns 64 hexadecimal digits.
+    pub(crate) fn finish(mut self) -> String {
+        self.context.update(b"]");
+        hex(self.context.finish().as_ref())
+    }
+}
+
+impl io::Write for ListHash {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.context.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// The first 128 bits of a SHA-256 hash. Different lists of parts have different digests.
 pub(crate) fn digest(parts: &[&[u8]]) -> u128 {

@@ -22,5 +22,7 @@ mod update;
 
 pub(crate) use self::condition::{Comparator, Condition, Operand};
 pub(crate) use self::path::{Path, Projection};
-pub(crate) use self::placeholders::{Names, Placeholders, check_styles};
+pub(crate) use self::placeholders::{
+    Names, Placeholders, bounded_names, bounded_values, check_styles,
+};
 pub(crate) use self::update::Update;

@@ -10,7 +10,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub(crate) use self::compact::{Map, Set};
-pub(crate) use self::json::parse;
+pub(crate) use self::json::{Members, Optional, bounded, parse, parse_part, pass};
 pub(crate) use self::number::Number;
 use crate::error::{Error, invalid};
 

@@ -13,8 +13,10 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `limits.rs`, `error.rs`, `constraints.rs` | DynamoDB's limits and errors |
-//! | `digest.rs` | Short digests for the names of rows |
-//! | `item.rs`, `expression.rs` | Attribute values and expressions |
+//! | `digest.rs` | Digests for the names of rows, and for requests |
+//! | `item.rs` | Attribute values |
+//! | `parsing.rs` | Parsing a request in bounded memory |
+//! | `expression.rs` | Expressions |
 //! | `table.rs`, `records.rs` | The stored forms of definitions, items and stream records |
 //! | `invalid_rows.rs` | Rows of a table that are not valid items |
 //! | `native.rs` | The node's operations |
@@ -49,6 +51,7 @@ mod limits;
 mod maintenance;
 mod native;
 mod operations;
+mod parsing;
 mod records;
 mod retries;
 mod server;

@@ -11,15 +11,11 @@ mod transactions;
 mod writes;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
-use serde::de::DeserializeOwned;
 
 use self::tables::{create, describe, tags, update};
 use crate::call::{Call, Response};
 use crate::error::{Error, Result, ensure, invalid, outcome};
-use crate::item;
-
-/// A larger body is parsed while another thread takes over the runtime's tasks.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+use crate::parsing::parse;
 
 type Function = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
 
@@ -28,13 +24,6 @@ const ONE_ITEM_BYTES_MAX: usize = 4 << 20;
 
 /// The limit for operations that have no items. Their parsed form can be a hundred times larger than their JSON.
 const DEFINITION_BYTES_MAX: usize = 256 << 10;
-
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    match body.len() <= INLINE_BYTES_MAX {
-        true => item::parse(body),
-        false => tokio::task::block_in_place(|| item::parse(body)),
-    }
-}
 
 /// The content of a request, which decides the limit of its size.
 #[derive(Clone, Copy, PartialEq, Eq)]

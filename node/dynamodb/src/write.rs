@@ -60,8 +60,7 @@ pub(crate) enum Returned {
 pub(crate) struct Mutation {
     pub(crate) table: Arc<Table>,
     pub(crate) address: Address,
-    /// The new item of a put, and otherwise the key.
-    pub(crate) given: Arc<Item>,
+    pub(crate) key: Item,
     pub(crate) change: Change,
     pub(crate) condition: Option<Condition>,
     /// Whether the error for a failed condition has the item.
@@ -72,25 +71,38 @@ pub(crate) struct Mutation {
     /// Makes the retries of a single write safe.
     pub(crate) id: Option<WriteId>,
     /// The stored form of the new item of a put.
-    encoded: Option<Bytes>,
+    pub(crate) encoded: Option<Bytes>,
 }
 
-/// An item before and after a mutation.
+/// The stored form of an item before and after a mutation. The trees exist only while [`Mutation::apply`] runs.
 #[derive(Clone, Default)]
 pub(crate) struct Images {
     /// Can be missing unless the mutation has `needs_old`.
-    pub(crate) old: Option<Arc<Item>>,
-    pub(crate) new: Option<Arc<Item>>,
+    pub(crate) old: Option<Bytes>,
+    pub(crate) new: Option<Bytes>,
 }
 
 /// The writes that a mutation needs.
 struct Effect {
     /// The new value of the item's row.
     value: Option<Bytes>,
+    /// The size of the new item by DynamoDB's rules.
+    item_size: usize,
     /// The JSON of the stream records, which is empty if the table has no stream.
     records: Vec<u8>,
     /// Whether the item is unchanged, so that the write only overrides other regions.
     is_silent: bool,
+}
+
+impl Images {
+    /// The images for the response to a retry. `image` is empty if there is none.
+    fn replayed(image: Bytes) -> Images {
+        let image = Some(image).filter(|it| !it.is_empty());
+        Images {
+            old: image.clone(),
+            new: image,
+        }
+    }
 }
 
 impl Effect {
@@ -108,6 +120,7 @@ impl Effect {
         }
         Effect {
             value: self.value,
+            item_size: self.item_size,
             ..earlier
         }
     }
@@ -157,9 +170,9 @@ impl Mutation {
                 .try_for_each(|(name, value)| table.check_attribute(name, value))?;
         }
         Ok(Mutation {
+            key: table.keys.key_of(&given),
             table,
             address,
-            given: Arc::new(given),
             change,
             condition,
             reports_item: false,
@@ -170,19 +183,23 @@ impl Mutation {
         })
     }
 
-    /// Decodes the stored item. A put or a delete without a condition accepts an invalid row, so that it can repair the row.
-    fn image_of(&self, value: Option<&Bytes>) -> Result<Option<Arc<Item>>> {
+    /// Decodes the stored item, and also returns its image. A put or a delete without a condition accepts an invalid row, so that it can
+    /// repair the row.
+    fn image_of(&self, value: Option<&Bytes>) -> Result<Option<(Item, Bytes)>> {
         let Some(value) = value else { return Ok(None) };
         let repairs =
             matches!(self.change, Change::Put | Change::Delete) && self.condition.is_none();
-        let item = match self
+        match self
             .table
             .item_in(&self.address.key, &self.address.sort, value)
         {
-            Err(_) if repairs => substitute(self.table.keys.key_of(&self.given)),
-            decoded => decoded?,
-        };
-        Ok(Some(Arc::new(item)))
+            Err(_) if repairs => {
+                let item = substitute(self.key.clone());
+                let image = encode(&item)?;
+                Ok(Some((item, image)))
+            }
+            decoded => Ok(Some((decoded?, value.clone()))),
+        }
     }
 
     /// The marker that a transaction with this mutation needs.
@@ -193,25 +210,13 @@ impl Mutation {
         Ok(Some((Claimant::of_write(node, id), row)))
     }
 
-    /// The stored form of the image that the response needs, or nothing.
-    fn returned_item(&self, images: &Images) -> Result<Bytes> {
-        let image = match self.returned {
+    /// The image that the response needs.
+    pub(crate) fn returned_image<'a>(&self, images: &'a Images) -> Option<&'a [u8]> {
+        match self.returned {
             Returned::Nothing => None,
             Returned::Old => images.old.as_deref(),
             Returned::New => images.new.as_deref(),
-        };
-        image.map_or(Ok(Bytes::new()), encode)
-    }
-
-    /// The images for the response to a retry, from the result of [`Mutation::returned_item`].
-    fn replayed(&self, item: &[u8]) -> Result<Images> {
-        let image = (!item.is_empty())
-            .then(|| decode(item).map(Arc::new))
-            .transpose()?;
-        Ok(Images {
-            old: image.clone(),
-            new: image,
-        })
+        }
     }
 
     /// Whether the mutation can be committed without reading the item.
@@ -223,57 +228,63 @@ impl Mutation {
     }
 
     /// Whether a mutation that changes nothing here must still win over the earlier writes that have not arrived from other regions.
-    fn overrides_other_regions(&self, images: &Images) -> bool {
+    fn overrides_other_regions(&self, new: Option<&Item>) -> bool {
         self.table.is_regional
             && match self.change {
                 Change::Put | Change::Delete => true,
-                Change::Update(_) => images.new.is_some(),
+                Change::Update(_) => new.is_some(),
                 Change::Expire | Change::Check => false,
             }
     }
 
-    /// Returns the images, and the writes if any are needed.
-    fn apply(&self, old: Option<Arc<Item>>) -> Result<(Images, Option<Effect>)> {
+    /// Returns the images, and the writes if any are needed. `stored` is the value of the item's row.
+    fn apply(&self, stored: Option<&Bytes>) -> Result<(Images, Option<Effect>)> {
+        let (old, old_image) = self.image_of(stored)?.unzip();
         if self
             .condition
             .as_ref()
-            .is_some_and(|it| !it.holds(old.as_deref().unwrap_or(&Item::new())))
+            .is_some_and(|it| !it.holds(old.as_ref().unwrap_or(&Item::new())))
         {
             let error = Error::new(CONDITION_FAILED, "The conditional request failed")
                 .because("CONDITION_FAILED");
             return Err(match old.filter(|_| self.reports_item) {
                 Some(item) => {
-                    error.with("Item", serde_json::to_vec(&*item).map_err(Error::internal)?)
+                    error.with("Item", serde_json::to_vec(&item).map_err(Error::internal)?)
                 }
                 None => error,
             });
         }
+        let mut images = Images {
+            old: old_image.clone(),
+            new: old_image,
+        };
         let new = match &self.change {
-            Change::Put => Some(Arc::clone(&self.given)),
+            Change::Put => self.encoded.as_deref().map(decode).transpose()?,
             Change::Update(update) if old.is_some() || update.creates_item() => {
-                Some(self.updated(update, old.as_ref().unwrap_or(&self.given))?)
+                Some(self.updated(update, old.as_ref().unwrap_or(&self.key))?)
             }
             Change::Update(_) | Change::Delete | Change::Expire => None,
-            Change::Check => old.clone(),
+            Change::Check => return Ok((images, None)),
         };
-        let images = Images { old, new };
-        let is_unchanged = images.old == images.new;
-        if is_unchanged && !self.overrides_other_regions(&images) {
+        let (old, new) = (old.as_ref(), new.as_ref());
+        let is_unchanged = old == new;
+        if is_unchanged && !self.overrides_other_regions(new) {
             return Ok((images, None));
         }
-        let value = match &self.encoded {
+        images.new = match &self.encoded {
             Some(encoded) => Some(encoded.clone()),
-            None => images.new.as_deref().map(encode).transpose()?,
+            None => new.map(encode).transpose()?,
         };
         let effect = Effect {
-            value,
-            records: self.record(&images)?,
+            value: images.new.clone(),
+            item_size: new.map_or(0, size_of),
+            records: self.record(old, new)?,
             is_silent: is_unchanged,
         };
         Ok((images, Some(effect)))
     }
 
-    fn updated(&self, update: &Update, old: &Item) -> Result<Arc<Item>> {
+    fn updated(&self, update: &Update, old: &Item) -> Result<Item> {
         let new = update.apply(old)?;
         Update::check_size(size_of(&new))?;
         // Other attributes may violate an index that is newer than the item.
@@ -281,10 +292,10 @@ impl Mutation {
             .iter()
             .filter(|(name, value)| old.get(*name) != Some(value));
         changed.try_for_each(|(name, value)| self.table.check_attribute(name, value))?;
-        Ok(Arc::new(new))
+        Ok(new)
     }
 
-    fn record(&self, Images { old, new }: &Images) -> Result<Vec<u8>> {
+    fn record(&self, old: Option<&Item>, new: Option<&Item>) -> Result<Vec<u8>> {
         let Some(stream) = self.table.enabled_stream() else {
             return Ok(Vec::new());
         };
@@ -298,14 +309,12 @@ impl Mutation {
                 (None, _) => "INSERT",
                 _ => "MODIFY",
             }),
-            keys: raw(&self.table.keys.key_of(&self.given))?,
+            keys: raw(&self.key)?,
             old: old
-                .as_deref()
                 .filter(|_| stream.view.contains("OLD"))
                 .map(raw)
                 .transpose()?,
             new: new
-                .as_deref()
                 .filter(|_| stream.view.contains("NEW") || may_become_old)
                 .map(raw)
                 .transpose()?,

@@ -1,7 +1,7 @@
 //! The legacy parameters `Expected`, `KeyConditions`, `QueryFilter`, `ScanFilter`, `AttributeUpdates` and `AttributesToGet`. Their
 //! attribute names are never paths.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use crate::constraints::Constraints;
 use crate::error::{Result, ensure, invalid, invalid_parameter};
 use crate::item::Value;
 use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, EXPRESSION_BYTES_MAX};
+use crate::parsing::{Entries, List};
 
 const OPERATORS: [&str; 13] = [
     "IN",
@@ -32,7 +33,12 @@ const OPERATORS: [&str; 13] = [
 /// The names and values in one parameter. A scan evaluates them for every item, and no expression can have more.
 const OPERANDS_MAX: usize = EXPRESSION_BYTES_MAX;
 
-pub(crate) type Comparisons = BTreeMap<String, Comparison>;
+/// More valid members of `AttributeUpdates` than fit in the body of an `UpdateItem`.
+const UPDATES_MAX: usize = 200_000;
+
+pub(crate) type Comparisons = Entries<Comparison, OPERANDS_MAX>;
+pub(crate) type AttributeUpdates = Entries<AttributeUpdate, UPDATES_MAX>;
+pub(crate) type AttributeNames = List<String, OPERANDS_MAX>;
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -66,7 +72,7 @@ pub(crate) fn condition(
     comparisons: Option<Comparisons>,
     joiner: &Option<String>,
 ) -> Result<Option<Condition>> {
-    let (comparisons, mut check) = (comparisons.unwrap_or_default(), Constraints::default());
+    let (comparisons, mut check) = (comparisons.unwrap_or_default().0, Constraints::default());
     let values = comparisons
         .values()
         .flat_map(|it| &it.attribute_value_list)
@@ -200,9 +206,11 @@ fn compare(name: &str, operator: &str, values: Vec<Value>) -> Result<Condition> 
     Ok(condition)
 }
 
-pub(crate) fn update(updates: BTreeMap<String, AttributeUpdate>) -> Result<Update> {
-    let mut actions = Vec::new();
-    for (name, it) in updates {
+pub(crate) fn update(updates: AttributeUpdates) -> Result<Update> {
+    let (mut actions, mut check) = (Vec::new(), Constraints::default());
+    check.length("attributeUpdates", None, updates.0.len(), 0..=UPDATES_MAX);
+    check.finish()?;
+    for (name, it) in updates.0 {
         let mut check = Constraints::default();
         check.one_of(
             &format!("attributeUpdates.{name}.member.action"),
@@ -242,15 +250,16 @@ pub(crate) fn update(updates: BTreeMap<String, AttributeUpdate>) -> Result<Updat
     })
 }
 
-pub(crate) fn projection(names: Option<Vec<String>>) -> Result<Option<Projection>> {
+pub(crate) fn projection(names: Option<&AttributeNames>) -> Result<Option<Projection>> {
+    let Some(names) = names else { return Ok(None) };
     let (mut check, mut paths) = (Constraints::default(), BTreeSet::new());
-    check.list("attributesToGet", &names, 1..=OPERANDS_MAX);
+    check.list_length("attributesToGet", names.length, 1..=OPERANDS_MAX);
     check.finish()?;
-    for name in names.iter().flatten() {
+    for name in &names.members {
         ensure!(
             paths.insert(path(name)?),
             invalid_parameter(format!("Duplicate value in attribute name: {name}"))
         );
     }
-    Ok(names.map(|_| Projection::of(paths.iter())))
+    Ok(Some(Projection::of(paths.iter())))
 }

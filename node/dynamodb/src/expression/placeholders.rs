@@ -3,12 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::error::{Result, ensure, invalid};
-use crate::item::{Item, Value, size_of};
-use crate::limits::{ATTRIBUTE_NAME_BYTES_MAX, PLACEHOLDER_BYTES_MAX, SUBSTITUTIONS_BYTES_MAX};
+use serde::Deserializer;
+
+use crate::error::{Error, Result, ensure, invalid};
+use crate::item::{Item, Members, Optional, Value, size_of};
+use crate::limits::{
+    ATTRIBUTE_NAME_BYTES_MAX, EXPRESSION_BYTES_MAX, PLACEHOLDER_BYTES_MAX, SUBSTITUTIONS_BYTES_MAX,
+};
 
 const NAMES: &str = "ExpressionAttributeNames";
 const VALUES: &str = "ExpressionAttributeValues";
+
+/// The size that a placeholder counts while it is parsed, which limits their number. A request has at most three expressions, and each use
+/// of a placeholder takes two of their bytes, so a valid request stays below the limit.
+const ENTRY_BYTES: usize = SUBSTITUTIONS_BYTES_MAX / (2 * EXPRESSION_BYTES_MAX);
 
 pub(crate) type Names = BTreeMap<String, String>;
 
@@ -21,6 +29,35 @@ pub(crate) struct Placeholders {
     used: BTreeSet<String>,
     /// The size of all names and values.
     pub(crate) bytes: usize,
+}
+
+fn too_large() -> Error {
+    invalid(format!(
+        "{NAMES} and {VALUES} have exceeded the maximum allowed size of 2 MB"
+    ))
+}
+
+/// Stops parsing at twice the limit, so that [`Placeholders::new`] can report the other errors of a slightly larger parameter first.
+fn members<T>(size: fn(&str, &T) -> usize) -> Optional<T> {
+    Optional(Members {
+        size,
+        bytes_max: 2 * SUBSTITUTIONS_BYTES_MAX,
+        too_large,
+    })
+}
+
+/// Deserializes the parameter `ExpressionAttributeNames`.
+pub(crate) fn bounded_names<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Names>, D::Error> {
+    deserializer.deserialize_option(members::<String>(|_, name| ENTRY_BYTES + name.len()))
+}
+
+/// Deserializes the parameter `ExpressionAttributeValues`.
+pub(crate) fn bounded_values<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Item>, D::Error> {
+    deserializer.deserialize_option(members::<Value>(|_, value| ENTRY_BYTES + value.size()))
 }
 
 /// Rejects a request that has both legacy parameters and expressions.
@@ -125,12 +162,7 @@ impl Placeholders {
                 .iter()
                 .map(|it| it.0.len() + it.1.len())
                 .sum::<usize>();
-        ensure!(
-            bytes <= SUBSTITUTIONS_BYTES_MAX,
-            invalid(format!(
-                "{NAMES} and {VALUES} have exceeded the maximum allowed size of 2 MB"
-            ))
-        );
+        ensure!(bytes <= SUBSTITUTIONS_BYTES_MAX, too_large());
         Ok(Placeholders {
             names: names
                 .into_iter()

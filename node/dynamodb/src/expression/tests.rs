@@ -183,11 +183,12 @@ fn attribute_names_have_the_same_limit_in_every_parameter() {
         let filter = format!(r#"{{"{name}":{{"ComparisonOperator":"NULL"}}}}"#);
         let filter = parse(filter.as_bytes()).unwrap();
         let updates = format!(r#"{{"{name}":{{"Action":"DELETE"}}}}"#);
+        let listed: legacy::AttributeNames = serde_json::from_value(json!([name])).unwrap();
         for error in [
             Placeholders::new(Some(names), None, &[("", true)]).err(),
             legacy::condition("scanFilter", Some(filter), &None).err(),
             legacy::update(parse(updates.as_bytes()).unwrap()).err(),
-            legacy::projection(Some(vec![name])).err(),
+            legacy::projection(Some(&listed)).err(),
         ] {
             assert_eq!(
                 error.map(|it| it.message.contains("name is too large")),

@@ -1,6 +1,7 @@
 //! DynamoDB's JSON form of attribute values. Parsing also validates and normalizes them.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use base64::Engine as _;
@@ -10,7 +11,7 @@ use serde::de::{self, DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visito
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Map, Scalar, Set, Value, too_deep};
+use super::{Item, Map, Scalar, Set, Value, too_deep};
 use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
 use crate::limits::{ITEM_BYTES_MAX, NESTING_MAX};
 
@@ -28,6 +29,11 @@ pub(crate) fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
         json.trim_ascii_start().starts_with(b"{"),
         Error::new(SERIALIZATION, "expected a JSON object")
     );
+    parse_part(json)
+}
+
+/// Parses a part of a request. It must not be inside an attribute value.
+pub(crate) fn parse_part<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
     DEPTH.set(0);
     serde_json::from_slice(json).map_err(translate)
 }
@@ -125,7 +131,8 @@ fn too_large() -> Error {
     invalid("Item size has exceeded the maximum allowed size")
 }
 
-fn pass<E: de::Error>(error: Error) -> E {
+/// Converts an error so that [`parse`] can restore it.
+pub(crate) fn pass<E: de::Error>(error: Error) -> E {
     let mark = if error.kind == VALIDATION {
         INVALID_MARK
     } else {
@@ -186,6 +193,41 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Members<T> {
         }
         Ok(members)
     }
+}
+
+/// Lets [`Members`] read a parameter that can be `null`.
+pub(crate) struct Optional<T>(pub(crate) Members<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Optional<T> {
+    type Value = Option<BTreeMap<String, T>>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_none<E: de::Error>(self) -> std::result::Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(
+        self,
+        deserializer: D,
+    ) -> std::result::Result<Self::Value, D::Error> {
+        let members = deserializer.deserialize_map(self.0)?;
+        Ok(Some(members.into_iter().collect()))
+    }
+}
+
+/// Deserializes the parameter `Item` or `Key`. An item that is only a little too large is left to the checks against its table, whose
+/// errors take precedence.
+pub(crate) fn bounded<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Item>, D::Error> {
+    deserializer.deserialize_option(Optional(Members::<Value> {
+        size: |name, value| (name.len() + value.size()).max(1),
+        bytes_max: 2 * ITEM_BYTES_MAX,
+        too_large,
+    }))
 }
 
 impl<'de> Deserialize<'de> for Map {

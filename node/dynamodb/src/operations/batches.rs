@@ -5,25 +5,26 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use serde::Deserialize;
-use serde_json::{Map, Value as Json, json};
+use serde::{Deserialize, Serialize};
 
 use super::capacity::{Consumed, collections, wants_collections};
 use super::get::{self, GetRequest};
 use super::writes;
-use crate::call::{Call, Response, without_nulls};
+use crate::call::{Call, Response};
 use crate::constraints::{Constraints, summary, table_name};
 use crate::error::{Error, Result, ensure, invalid};
-use crate::expression::check_styles;
-use crate::item::{Item, size_of};
+use crate::expression::{Names, check_styles};
+use crate::item::{self, Item, size_of};
 use crate::limits::{BATCH_GET_BYTES_MAX, BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
+use crate::parsing::{Deferred, Entries, List};
 use crate::table::Address;
 use crate::write::{Change, Mutation};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Batch<T> {
-    request_items: Option<BTreeMap<String, T>>,
+    /// Each table needs at least one item, so a batch with more tables has too many items.
+    request_items: Option<Entries<T, BATCH_GET_KEYS_MAX>>,
     return_consumed_capacity: Option<String>,
     return_item_collection_metrics: Option<String>,
 }
@@ -31,19 +32,41 @@ pub(super) struct Batch<T> {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct BatchWrite {
-    put_request: Option<Box<Operand>>,
-    delete_request: Option<Box<Operand>>,
+    put_request: Option<Operand>,
+    delete_request: Option<Operand>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Operand {
+    #[serde(default, deserialize_with = "item::bounded")]
     item: Option<Item>,
+    #[serde(default, deserialize_with = "item::bounded")]
     key: Option<Item>,
 }
 
-fn by_table<T>(given: Option<BTreeMap<String, T>>, operation: &str) -> Result<BTreeMap<String, T>> {
-    let tables = given.filter(|it| !it.is_empty());
+type Writes = List<Deferred<BatchWrite>, BATCH_WRITES_MAX>;
+
+/// The request that reads the remaining keys of a table in the same way.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Repeated<'a> {
+    keys: Vec<&'a Item>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consistent_read: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    attributes_to_get: Option<&'a [String]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    projection_expression: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expression_attribute_names: Option<&'a Names>,
+}
+
+fn by_table<T>(
+    given: Option<Entries<T, BATCH_GET_KEYS_MAX>>,
+    operation: &str,
+) -> Result<BTreeMap<String, T>> {
+    let tables = given.map(|it| it.0).filter(|it| !it.is_empty());
     let tables = tables.ok_or_else(|| {
         invalid(format!(
             "The requestItems parameter is required for {operation}"
@@ -78,15 +101,16 @@ fn check_progress<T>(results: &[Result<T>]) -> Result<()> {
         .map_or(Ok(()), |it| Err(it.clone()))
 }
 
-pub(super) async fn get(call: &Call<'_>, batch: Batch<GetRequest>) -> Result<Response> {
-    let (requests, mut check, mut count) = (
-        by_table(batch.request_items, "BatchGetItem")?,
-        Constraints::default(),
-        0,
-    );
-    let mut consumed = Consumed::new(&mut check, &batch.return_consumed_capacity);
-    for (name, request) in &requests {
-        let length = request.keys.as_ref().map_or(0, Vec::len);
+/// Checks everything that does not depend on the tables. `check` has the violations of the other parameters.
+fn check_gets(
+    requests: &BTreeMap<String, Deferred<GetRequest>>,
+    mut check: Constraints,
+) -> Result<()> {
+    let (mut count, mut has_legacy, mut has_expression) = (0, false, false);
+    let mut projections: Result<()> = Ok(());
+    for (name, request) in requests {
+        let request = request.decode()?;
+        let length = request.keys.as_ref().map_or(0, |it| it.length);
         check.length(
             &format!("RequestItems.{name}.member.Keys"),
             None,
@@ -94,36 +118,39 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<GetRequest>) -> Result<Res
             1..=BATCH_GET_KEYS_MAX,
         );
         count += length;
+        has_legacy |= request.attributes_to_get.is_some();
+        has_expression |= request.projection_expression.is_some();
+        projections = projections.and_then(|()| request.projection().map(drop));
     }
     check.finish()?;
     ensure!(
         count <= BATCH_GET_KEYS_MAX,
         invalid("Too many items requested for the BatchGetItem call")
     );
-    let has_legacy = requests.values().any(|it| it.attributes_to_get.is_some());
     check_styles(
         &[("AttributesToGet", has_legacy)],
-        &[(
-            "ProjectionExpression",
-            requests
-                .values()
-                .any(|it| it.projection_expression.is_some()),
-        )],
+        &[("ProjectionExpression", has_expression)],
     )?;
-    let projections = requests
-        .values()
-        .map(GetRequest::projection)
-        .collect::<Result<Vec<_>>>()?;
-    let (mut rows, mut origins) = (Vec::new(), Vec::new());
-    for ((name, request), projection) in requests.iter().zip(&projections) {
+    projections
+}
+
+pub(super) async fn get(call: &Call<'_>, batch: Batch<Deferred<GetRequest>>) -> Result<Response> {
+    let (requests, mut check) = (
+        by_table(batch.request_items, "BatchGetItem")?,
+        Constraints::default(),
+    );
+    let mut consumed = Consumed::new(&mut check, &batch.return_consumed_capacity);
+    check_gets(&requests, check)?;
+    let mut rows = Vec::new();
+    for (name, request) in &requests {
+        let request = request.decode()?;
         let table = call.table(Some(name), request.is_consistent()).await?;
-        for key in request.keys.iter().flatten() {
+        for key in request.keys() {
             rows.push((
                 Arc::clone(&table),
                 table.address_of_key(key)?,
                 request.is_consistent(),
             ));
-            origins.push((name, key, projection.as_ref()));
         }
     }
     check_distinct(rows.iter().map(|it| &it.1), DUPLICATES)?;
@@ -133,54 +160,54 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<GetRequest>) -> Result<Res
         .collect();
     let results = join_all(reads).await;
     check_progress(&results)?;
-    let (mut found, mut unprocessed, mut bytes) = (
-        BTreeMap::<_, Vec<Item>>::new(),
-        BTreeMap::<_, Vec<&Item>>::new(),
-        0,
-    );
-    for (((table, address, is_consistent), (name, key, projection)), result) in
-        rows.iter().zip(origins).zip(results)
-    {
-        let of_table = found.entry(name).or_default();
-        let selected = result
-            .ok()
-            .filter(|_| bytes <= BATCH_GET_BYTES_MAX)
-            .map(|it| get::select(it.as_ref(), projection))
-            .transpose()
-            .map_err(|_| table.invalid_row(&address.key, &address.sort))?;
-        bytes += selected
-            .as_ref()
-            .and_then(|it| it.0.as_ref())
-            .map_or(0, size_of);
-        match selected.filter(|_| bytes <= BATCH_GET_BYTES_MAX) {
-            Some((item, size)) => {
-                consumed.read(table, None, size, *is_consistent);
-                of_table.extend(item);
+    let (mut response, mut unprocessed) = (Response::default(), Response::default());
+    let (mut read, mut bytes) = (rows.iter().zip(results), 0);
+    response.begin_object("Responses");
+    for (name, request) in &requests {
+        let (request, mut keys) = (request.decode()?, Vec::new());
+        let projection = request.projection()?;
+        response.begin_list(name);
+        for (key, ((table, address, is_consistent), result)) in request.keys().iter().zip(&mut read)
+        {
+            let selected = result
+                .ok()
+                .filter(|_| bytes <= BATCH_GET_BYTES_MAX && !response.is_full())
+                .map(|it| get::select(it.as_ref(), projection.as_ref()))
+                .transpose()
+                .map_err(|_| table.invalid_row(&address.key, &address.sort))?;
+            bytes += selected
+                .as_ref()
+                .and_then(|it| it.0.as_ref())
+                .map_or(0, size_of);
+            let Some((item, size)) = selected.filter(|_| bytes <= BATCH_GET_BYTES_MAX) else {
+                keys.push(key);
+                continue;
+            };
+            consumed.read(table, None, size, *is_consistent);
+            if let Some(item) = item {
+                response.push(&item);
             }
-            None => unprocessed.entry(name).or_default().push(key),
         }
+        response.end_list();
+        let repeated = Repeated {
+            keys,
+            consistent_read: request.consistent_read,
+            attributes_to_get: request
+                .attributes_to_get
+                .as_ref()
+                .map(|it| it.members.as_slice()),
+            projection_expression: request.projection_expression.as_deref(),
+            expression_attribute_names: request.expression_attribute_names.as_ref(),
+        };
+        unprocessed = unprocessed.with(name, Some(repeated).filter(|it| !it.keys.is_empty()));
     }
-    let unprocessed: Map<_, _> = unprocessed
-        .into_iter()
-        .map(|(name, keys)| (name.clone(), repeated(&requests[name], &keys)))
-        .collect();
-    Ok(Response::of("Responses", found)
-        .with("UnprocessedKeys", Some(unprocessed))
+    response.end_object();
+    Ok(response
+        .with_json("UnprocessedKeys", &unprocessed.finish())
         .with("ConsumedCapacity", consumed.by_table()))
 }
 
-/// The request that reads the remaining keys in the same way.
-fn repeated(request: &GetRequest, keys: &[&Item]) -> Json {
-    without_nulls(json!({
-        "Keys": keys,
-        "ConsistentRead": request.consistent_read,
-        "AttributesToGet": request.attributes_to_get,
-        "ProjectionExpression": request.projection_expression,
-        "ExpressionAttributeNames": request.expression_attribute_names,
-    }))
-}
-
-pub(super) async fn write(call: &Call<'_>, batch: Batch<Vec<BatchWrite>>) -> Result<Response> {
+pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Response> {
     let (requests, mut check) = (
         by_table(batch.request_items, "BatchWriteItem")?,
         Constraints::default(),
@@ -189,24 +216,25 @@ pub(super) async fn write(call: &Call<'_>, batch: Batch<Vec<BatchWrite>>) -> Res
     let wants_collections = wants_collections(&mut check, &batch.return_item_collection_metrics);
     if let Some((name, writes)) = requests
         .iter()
-        .find(|it| !(1..=BATCH_WRITES_MAX).contains(&it.1.len()))
+        .find(|it| !(1..=BATCH_WRITES_MAX).contains(&it.1.length))
     {
         let constraint = "Map value must satisfy constraint: [Member must have length less than or equal to 25, Member must have length greater than or equal to 1]";
         check.violated(
-            Some(&format!("{{{name}={}}}", summary(writes.len()))),
+            Some(&format!("{{{name}={}}}", summary(writes.length))),
             "requestItems",
             constraint,
         );
     }
     check.finish()?;
     ensure!(
-        requests.values().flatten().count() <= BATCH_WRITES_MAX,
+        requests.values().map(|it| it.length).sum::<usize>() <= BATCH_WRITES_MAX,
         invalid("Too many items requested for the BatchWriteItem call")
     );
     let (mut mutations, mut names) = (Vec::new(), Vec::new());
     for (name, writes) in requests {
         let table = call.table(Some(&name), true).await?;
-        for write in writes {
+        for write in writes.members {
+            let write = write.decode()?;
             let (given, change) = match (
                 write.put_request.map(|it| it.item),
                 write.delete_request.map(|it| it.key),
@@ -252,24 +280,58 @@ pub(super) async fn write(call: &Call<'_>, batch: Batch<Vec<BatchWrite>>) -> Res
     if results.iter().all(Result::is_err) {
         check_progress(&results)?;
     }
-    let mut unprocessed = BTreeMap::<_, Vec<Json>>::new();
+    let mut unprocessed = BTreeMap::<String, Vec<&Mutation>>::new();
     for ((mutation, name), result) in mutations.iter().zip(names).zip(results) {
-        match (result, &mutation.change) {
-            (Ok(images), _) => consumed.write(&mutation.table, &images),
-            (Err(_), Change::Put) => unprocessed
-                .entry(name)
-                .or_default()
-                .push(json!({"PutRequest": {"Item": *mutation.given}})),
-            (Err(_), _) => unprocessed
-                .entry(name)
-                .or_default()
-                .push(json!({"DeleteRequest": {"Key": *mutation.given}})),
+        match result {
+            Ok(images) => consumed.write(&mutation.table, &images)?,
+            Err(_) => unprocessed.entry(name).or_default().push(mutation),
         }
     }
-    Ok(Response::of("UnprocessedItems", unprocessed)
-        .with("ConsumedCapacity", consumed.by_table())
-        .with(
-            "ItemCollectionMetrics",
-            wants_collections.then(|| collections(mutations.iter().map(|it| &**it))),
-        ))
+    let mut response = Response::default();
+    response.begin_object("UnprocessedItems");
+    for (name, mutations) in unprocessed {
+        response.begin_list(&name);
+        for mutation in mutations {
+            let (kind, operand) = match &mutation.encoded {
+                Some(item) => ("PutRequest", Response::default().with_json("Item", item)),
+                None => ("DeleteRequest", Response::of("Key", &mutation.key)),
+            };
+            response.push_json(
+                &Response::default()
+                    .with_json(kind, &operand.finish())
+                    .finish(),
+            );
+        }
+        response.end_list();
+    }
+    response.end_object();
+    let keys = mutations.iter().map(|it| (&*it.table, &it.key));
+    Ok(response.with("ConsumedCapacity", consumed.by_table()).with(
+        "ItemCollectionMetrics",
+        wants_collections.then(|| collections(keys)),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parsing::parse;
+
+    fn get_error(request_items: &str) -> String {
+        let json = format!(r#"{{"RequestItems":{{{request_items}}}}}"#);
+        let batch: Batch<Deferred<GetRequest>> = parse(json.as_bytes()).unwrap();
+        let requests = by_table(batch.request_items, "BatchGetItem").unwrap();
+        assert!(requests.len() <= BATCH_GET_KEYS_MAX + 1);
+        check_gets(&requests, Constraints::default())
+            .unwrap_err()
+            .message
+    }
+
+    #[test]
+    fn batch_with_too_many_keys_or_tables_is_rejected() {
+        let keys = format!(r#""Orders":{{"Keys":[{}]}}"#, ["{}"; 1000].join(","));
+        assert!(get_error(&keys).ends_with("less than or equal to 100"));
+        let tables = Vec::from_iter((100..1000).map(|it| format!(r#""{it}":{{"Keys":[{{}}]}}"#)));
+        assert!(get_error(&tables.join(",")).starts_with("Too many items"));
+    }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Value as Json, json};
 
 use crate::constraints::Constraints;
+use crate::error::Result;
 use crate::item::{Item, size_of};
-use crate::table::{Index, Table};
-use crate::write::{Images, Mutation};
+use crate::table::{Index, Table, decode};
+use crate::write::Images;
 
 const READ_UNIT_BYTES: usize = 4096;
 const WRITE_UNIT_BYTES: usize = 1024;
@@ -75,12 +76,12 @@ impl Consumed {
         );
     }
 
-    pub(super) fn write(&mut self, table: &Table, images: &Images) {
+    pub(super) fn write(&mut self, table: &Table, images: &Images) -> Result<()> {
         if !self.is_wanted {
-            return;
+            return Ok(());
         }
-        let absent = Item::new();
-        let [old, new] = [&images.old, &images.new].map(|it| it.as_deref().unwrap_or(&absent));
+        let [old, new] = [&images.old, &images.new].map(|it| it.as_deref().map(decode).transpose());
+        let (old, new) = (&old?.unwrap_or_default(), &new?.unwrap_or_default());
         self.add(
             table,
             None,
@@ -103,6 +104,7 @@ impl Consumed {
                 } as f64,
             );
         }
+        Ok(())
     }
 
     /// The member `ConsumedCapacity` of an operation on several tables.
@@ -144,25 +146,22 @@ pub(super) fn wants_collections(check: &mut Constraints, mode: &Option<String>) 
 
 /// The item collection of a write, if the table has a local index. Applications compare the size with DynamoDB's limit of 10 GB. Hansa has no
 /// such limit and does not measure the size, so it reports the lowest range.
-pub(super) fn collection(mutation: &Mutation) -> Option<Json> {
-    let table = &mutation.table;
+pub(super) fn collection(table: &Table, key: &Item) -> Option<Json> {
     let name = &table
         .keys
         .partition
         .first()
         .filter(|_| table.indexes.iter().any(|it| it.is_local))?
         .name;
-    Some(
-        json!({"ItemCollectionKey": {name: mutation.given.get(name)}, "SizeEstimateRangeGB": [0.0, 1.0]}),
-    )
+    Some(json!({"ItemCollectionKey": {name: key.get(name)}, "SizeEstimateRangeGB": [0.0, 1.0]}))
 }
 
 pub(super) fn collections<'a>(
-    mutations: impl Iterator<Item = &'a Mutation>,
+    keys: impl Iterator<Item = (&'a Table, &'a Item)>,
 ) -> BTreeMap<&'a str, Vec<Json>> {
     let mut by_table = BTreeMap::<_, Vec<_>>::new();
     for (table, collection) in
-        mutations.filter_map(|it| Some((it.table.name.as_str(), collection(it)?)))
+        keys.filter_map(|(table, key)| Some((table.name.as_str(), collection(table, key)?)))
     {
         let known = by_table.entry(table).or_default();
         if !known.contains(&collection) {

@@ -9,20 +9,24 @@ use super::capacity::Consumed;
 use crate::call::{Call, Response, end};
 use crate::constraints::{Constraints, table_name};
 use crate::error::Result;
-use crate::expression::{Names, Placeholders, Projection, check_styles, legacy};
+use crate::expression::{Names, Placeholders, Projection, bounded_names, check_styles, legacy};
 use crate::item::{self, Item, size_of};
+use crate::limits::BATCH_GET_KEYS_MAX;
+use crate::parsing::List;
 use crate::table::{Address, Table, decode};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct GetRequest {
     pub(super) table_name: Option<String>,
+    #[serde(default, deserialize_with = "item::bounded")]
     pub(super) key: Option<Item>,
     /// Replaces `table_name` and `key` in a batch.
-    pub(super) keys: Option<Vec<Item>>,
+    pub(super) keys: Option<List<Item, BATCH_GET_KEYS_MAX>>,
     pub(super) consistent_read: Option<bool>,
-    pub(super) attributes_to_get: Option<Vec<String>>,
+    pub(super) attributes_to_get: Option<legacy::AttributeNames>,
     pub(super) projection_expression: Option<String>,
+    #[serde(default, deserialize_with = "bounded_names")]
     pub(super) expression_attribute_names: Option<Names>,
     return_consumed_capacity: Option<String>,
 }
@@ -30,6 +34,11 @@ pub(super) struct GetRequest {
 impl GetRequest {
     pub(super) fn is_consistent(&self) -> bool {
         self.consistent_read == Some(true)
+    }
+
+    /// The keys of a batch.
+    pub(super) fn keys(&self) -> &[Item] {
+        self.keys.as_ref().map_or(&[], |it| it.members.as_slice())
     }
 
     pub(super) fn projection(&self) -> Result<Option<Projection>> {
@@ -42,7 +51,7 @@ impl GetRequest {
             Placeholders::new(self.expression_attribute_names.clone(), None, &expressions)?;
         let projection = match &self.projection_expression {
             Some(text) => Some(Projection::parse(text, &mut placeholders)?),
-            None => legacy::projection(self.attributes_to_get.clone())?,
+            None => legacy::projection(self.attributes_to_get.as_ref())?,
         };
         placeholders.check_all_used().map(|()| projection)
     }

@@ -1,9 +1,9 @@
 //! `TransactGetItems` and `TransactWriteItems`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use hansa_consistency::unstable::transaction::Verdict;
-use hansa_node::cipher::sha256;
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::Admitted;
 use hansa_proto::v1::Level;
@@ -14,39 +14,38 @@ use super::capacity::{Consumed, collections, wants_collections};
 use super::get::{GetRequest, select};
 use super::writes::{self, Kind, WriteRequest};
 use crate::call::{Call, Response};
-use crate::catalog::rows;
 use crate::constraints::Constraints;
-use crate::error::{Result, invalid, outcome};
-use crate::item::size_of;
+use crate::digest::ListHash;
+use crate::error::{Error, Result, invalid, outcome};
 use crate::limits::TRANSACTION_ITEMS_MAX;
 use crate::native::Access;
+use crate::parsing::{Deferred, List};
 use crate::table::Table;
-use crate::write::transaction::{Transaction, check_size, error_of, unless_canceled};
+use crate::write::transaction::{Step, Transaction, check_size, error_of, unless_canceled};
 use crate::write::{Claimant, Token};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Request<T> {
-    transact_items: Option<Vec<T>>,
+    transact_items: Option<List<T, TRANSACTION_ITEMS_MAX>>,
     client_request_token: Option<String>,
     return_consumed_capacity: Option<String>,
     return_item_collection_metrics: Option<String>,
 }
 
-// The requests are boxed, so that a long list of empty objects takes little memory.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Read {
-    get: Option<Box<GetRequest>>,
+    get: Option<GetRequest>,
 }
 
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Write {
-    condition_check: Option<Box<WriteRequest>>,
-    put: Option<Box<WriteRequest>>,
-    update: Option<Box<WriteRequest>>,
-    delete: Option<Box<WriteRequest>>,
+    condition_check: Option<WriteRequest>,
+    put: Option<WriteRequest>,
+    update: Option<WriteRequest>,
+    delete: Option<WriteRequest>,
 }
 
 impl<T> Request<T> {
@@ -56,15 +55,16 @@ impl<T> Request<T> {
         let consumed = Consumed::new(&mut check, &self.return_consumed_capacity);
         let wants_collections = wants_collections(&mut check, &self.return_item_collection_metrics);
         check.required("transactItems", &self.transact_items);
-        check.list(
-            "transactItems",
-            &self.transact_items,
-            1..=TRANSACTION_ITEMS_MAX,
-        );
+        if let Some(items) = &self.transact_items {
+            check.list_length("transactItems", items.length, 1..=TRANSACTION_ITEMS_MAX);
+        }
         check.text("clientRequestToken", &self.client_request_token, 1..=36);
         check.finish()?;
         Ok((
-            self.transact_items.take().unwrap_or_default(),
+            self.transact_items
+                .take()
+                .map(|it| it.members)
+                .unwrap_or_default(),
             consumed,
             wants_collections,
         ))
@@ -78,22 +78,34 @@ fn end_all<T>(admitted: Vec<Admitted>, result: Result<T>) -> Result<T> {
     result
 }
 
-pub(super) async fn get(call: &Call<'_>, mut request: Request<Read>) -> Result<Response> {
-    let ((items, mut consumed, _), mut check) = (request.take_items()?, Constraints::default());
+/// Checks everything that does not depend on the tables.
+fn check_reads(items: &[Deferred<Read>]) -> Result<()> {
+    let mut check = Constraints::default();
+    let mut projections: Result<()> = Ok(());
     for (item, number) in items.iter().zip(1..) {
-        check.required(&format!("transactItems.{number}.member.get"), &item.get);
-        item.get.iter().for_each(|it| {
-            check.required(&format!("transactItems.{number}.member.get.key"), &it.key)
-        });
+        let get = item.decode()?.get;
+        check.required(&format!("transactItems.{number}.member.get"), &get);
+        if let Some(get) = get {
+            check.required(&format!("transactItems.{number}.member.get.key"), &get.key);
+            projections = projections.and_then(|()| get.projection().map(drop));
+        }
     }
     check.finish()?;
-    let gets: Vec<_> = items.into_iter().filter_map(|it| it.get).collect();
-    let projections = gets
-        .iter()
-        .map(|it| it.projection())
-        .collect::<Result<Vec<_>>>()?;
+    projections
+}
+
+/// Decodes an item that has passed [`check_reads`].
+fn get_of(item: &Deferred<Read>) -> Result<GetRequest> {
+    let get = item.decode()?.get;
+    get.ok_or_else(|| Error::internal("internal error: a checked item has no member Get"))
+}
+
+pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -> Result<Response> {
+    let (items, mut consumed, _) = request.take_items()?;
+    check_reads(&items)?;
     let (mut tables, mut addresses) = (Vec::new(), Vec::new());
-    for get in gets {
+    for item in &items {
+        let get = get_of(item)?;
         let table = call.table(get.table_name.as_deref(), true).await?;
         addresses.push(table.address_of_key(&get.key.unwrap_or_default()));
         tables.push(table);
@@ -112,17 +124,20 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Read>) -> Result<R
     let (values, header) = end_all(admitted, read.map_err(|it| error_of(it, &tables)))?;
     call.note(&header);
     consumed.transactional = Some("ReadCapacityUnits");
-    let (mut responses, mut bytes) = (Vec::new(), 0);
-    for ((row, projection), table) in values.iter().zip(&projections).zip(&tables) {
+    let (mut response, mut bytes) = (Response::default(), 0);
+    response.begin_list("Responses");
+    for ((row, item), table) in values.into_iter().zip(&items).zip(&tables) {
+        let projection = get_of(item)?.projection()?;
         let (item, size) = select(row.value.as_ref(), projection.as_ref())?;
         bytes += size;
         check_size(bytes)?;
         consumed.read(table, None, size, true);
-        responses.push(BTreeMap::from_iter(
+        response.push(&BTreeMap::from_iter(
             item.filter(|it| !it.is_empty()).map(|it| ("Item", it)),
         ));
     }
-    Ok(Response::of("Responses", responses).with("ConsumedCapacity", consumed.by_table()))
+    response.end_list();
+    Ok(response.with("ConsumedCapacity", consumed.by_table()))
 }
 
 /// Admits a transaction once for each of its tables. If each item counted, a large transaction could never pass a low rate limit.
@@ -180,54 +195,58 @@ impl Write {
     }
 }
 
-pub(super) async fn write(call: &Call<'_>, mut request: Request<Write>) -> Result<Response> {
+/// Checks everything that does not depend on the tables. Returns the digest and the size of the items.
+fn check_writes(items: &[Deferred<Write>]) -> Result<(String, usize)> {
+    let (mut hash, mut bytes) = (ListHash::new(), 0);
+    for (item, number) in items.iter().zip(1..) {
+        let write = item.decode()?;
+        hash.push(&write)?;
+        bytes += write.parse(number)?.bytes;
+    }
+    check_size(bytes)?;
+    Ok((hash.finish(), bytes))
+}
+
+pub(super) async fn write(
+    call: &Call<'_>,
+    mut request: Request<Deferred<Write>>,
+) -> Result<Response> {
     let (items, mut consumed, wants_collections) = request.take_items()?;
     // The ID of a request without a token is longer than any token.
     let token = request
         .client_request_token
         .or_else(|| call.id.map(|it| format!("{:040x}", it.digest)));
-    let claimant = match token {
-        Some(_) => Some(Claimant::new(
-            &call.service.node,
-            sha256(&rows::encode(&items)?),
-            call.attempt,
-        )),
-        None => None,
-    };
-    let parsed = items
-        .into_iter()
-        .zip(1..)
-        .map(|(it, number)| it.parse(number))
-        .collect::<Result<Vec<_>>>()?;
-    let bytes = parsed.iter().map(|it| it.bytes).sum();
-    check_size(bytes)?;
-    let mut mutations = Vec::new();
-    for write in parsed {
+    let (digest, bytes) = check_writes(&items)?;
+    let claimant = Claimant::new(&call.service.node, digest, call.attempt);
+    let (mut steps, mut permissions) = (Vec::new(), Vec::new());
+    for (item, number) in items.into_iter().zip(1..) {
+        let write = item.decode()?.parse(number)?;
         let table = call.table(Some(&write.table_name), true).await?;
         match write.into_mutation(table) {
-            Err(error) if !error.is_schema_mismatch => return Err(error),
-            result => mutations.push(result),
+            Ok(mutation) => {
+                permissions.push(writes::permissions(&mutation, false));
+                let rebuild =
+                    move |table: Arc<Table>| item.decode()?.parse(number)?.into_mutation(table);
+                steps.push(Ok(Step::new(mutation, Box::new(rebuild))));
+            }
+            Err(error) if error.is_schema_mismatch => steps.push(Err(error)),
+            Err(error) => return Err(error),
         }
     }
-    let mutations = unless_canceled(mutations)?;
-    check_distinct(mutations.iter().map(|it| &it.address), DUPLICATES)?;
-    let admitted = admit_all(
-        call,
-        mutations
-            .iter()
-            .map(|it| (&*it.table, writes::permissions(it, false))),
-    )?;
+    let steps = unless_canceled(steps)?;
+    check_distinct(steps.iter().map(|it| &it.address), DUPLICATES)?;
+    let tables: Vec<_> = steps.iter().map(|it| Arc::clone(&it.table)).collect();
+    let admitted = admit_all(call, tables.iter().map(|it| &**it).zip(permissions))?;
     let (native, writers) = (&call.native, &call.service.writers);
     let run = async {
-        let token = match token.as_deref().zip(claimant) {
-            Some((token, claimant)) => {
+        let token = match token.as_deref() {
+            Some(token) => {
                 let name = [call.client.name(), token];
-                Some(Token::new(native, &call.service.format, name, claimant, &mutations).await?)
+                Some(Token::new(native, &call.service.format, name, claimant, &tables).await?)
             }
             None => None,
         };
-        let transaction =
-            Transaction::new(&native.node, mutations, token, call.attempt.is_in_doubt)?;
+        let transaction = Transaction::new(&native.node, steps, token, call.attempt.is_in_doubt)?;
         let committed = transaction.commit(writers, native, bytes).await?;
         Ok((transaction, committed))
     };
@@ -238,19 +257,64 @@ pub(super) async fn write(call: &Call<'_>, mut request: Request<Write>) -> Resul
     } else {
         "WriteCapacityUnits"
     });
-    for (mutation, images) in transaction.mutations.iter().zip(&committed.images) {
+    for (table, images) in tables.iter().zip(&committed.images) {
         match committed.is_replay {
-            true => consumed.read(
-                &mutation.table,
-                None,
-                images.old.as_deref().map_or(0, size_of),
-                true,
-            ),
-            false => consumed.write(&mutation.table, images),
+            true => consumed.read(table, None, select(images.old.as_ref(), None)?.1, true),
+            false => consumed.write(table, images)?,
         }
     }
-    let collections = wants_collections.then(|| collections(transaction.mutations.iter()));
+    let keys = transaction.steps.iter().map(|it| (&*it.table, &it.key));
+    let collections = wants_collections.then(|| collections(keys));
     Ok(Response::default()
         .with("ConsumedCapacity", consumed.by_table())
         .with("ItemCollectionMetrics", collections))
+}
+
+#[cfg(test)]
+mod tests {
+    use hansa_node::cipher::sha256;
+
+    use super::*;
+    use crate::parsing::parse;
+
+    fn items_of(members: &str) -> Result<Vec<Deferred<Write>>> {
+        let json = format!(r#"{{"TransactItems":[{members}]}}"#);
+        let mut request: Request<Deferred<Write>> = parse(json.as_bytes())?;
+        Ok(request.take_items()?.0)
+    }
+
+    #[test]
+    fn digest_of_a_transaction_covers_the_normalized_list_of_its_items() {
+        let members = r#"{"Put": {"TableName": "Orders", "Item": {"p": {"N": "1.0"}}}},
+            {"Delete": {"TableName": "Orders", "Key": {"p": {"N": "2"}}, "Item": null}}"#;
+        let trees: Vec<Write> = serde_json::from_str(&format!("[{members}]")).unwrap();
+        let digest = sha256(&serde_json::to_vec(&trees).unwrap());
+        assert_eq!(check_writes(&items_of(members).unwrap()), Ok((digest, 6)));
+    }
+
+    #[test]
+    fn transaction_with_too_many_items_reports_their_number() {
+        let message = items_of(&["{}"; 1000].join(",")).err().unwrap().message;
+        assert!(
+            message.contains("'[1000 members]' at 'transactItems'"),
+            "{message}"
+        );
+    }
+
+    #[test]
+    fn parsing_of_a_write_stops_at_twice_the_limit_of_a_parameter() {
+        // No input is complete, so only an early stop gives these errors.
+        let error = |parameter: &str, member: &str, count: usize| {
+            let json = format!(r#"{{"{parameter}":{{{}"#, member.repeat(count));
+            parse::<WriteRequest>(json.as_bytes())
+                .err()
+                .unwrap()
+                .message
+        };
+        let large = format!(r#""a":{{"S":"{}"}},"#, "x".repeat(1000));
+        assert!(error("Item", &large, 900).contains("Item size"));
+        assert!(error("Key", &large, 900).contains("Item size"));
+        assert!(error("ExpressionAttributeNames", r#""a":"","#, 17_000).contains("2 MB"));
+        assert!(error("ExpressionAttributeValues", r#""a":{"S":""},"#, 17_000).contains("2 MB"));
+    }
 }

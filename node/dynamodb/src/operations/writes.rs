@@ -1,6 +1,5 @@
 //! `PutItem`, `UpdateItem` and `DeleteItem`, and the parts of them that batches and transactions share.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use hansa_node::unstable::Verb;
@@ -12,10 +11,12 @@ use super::capacity::{Consumed, collection, wants_collections};
 use crate::call::{Call, Response, end};
 use crate::constraints::{Constraints, table_name};
 use crate::error::{Result, ensure, invalid};
-use crate::expression::legacy::{self, AttributeUpdate, Comparisons};
-use crate::expression::{Condition, Names, Placeholders, Update, check_styles};
-use crate::item::{Item, size_of};
-use crate::table::Table;
+use crate::expression::legacy::{self, AttributeUpdates, Comparisons};
+use crate::expression::{
+    Condition, Names, Placeholders, Update, bounded_names, bounded_values, check_styles,
+};
+use crate::item::{self, Item, size_of};
+use crate::table::{Table, decode};
 use crate::write::{Change, Images, Mutation, Returned};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,15 +32,19 @@ pub(super) enum Kind {
 #[serde(rename_all = "PascalCase")]
 pub(super) struct WriteRequest {
     pub(super) table_name: Option<String>,
+    #[serde(default, deserialize_with = "item::bounded")]
     item: Option<Item>,
+    #[serde(default, deserialize_with = "item::bounded")]
     key: Option<Item>,
     pub(super) condition_expression: Option<String>,
     pub(super) update_expression: Option<String>,
+    #[serde(default, deserialize_with = "bounded_names")]
     expression_attribute_names: Option<Names>,
+    #[serde(default, deserialize_with = "bounded_values")]
     expression_attribute_values: Option<Item>,
     expected: Option<Comparisons>,
     conditional_operator: Option<String>,
-    attribute_updates: Option<BTreeMap<String, AttributeUpdate>>,
+    attribute_updates: Option<AttributeUpdates>,
     return_values: Option<String>,
     return_values_on_condition_check_failure: Option<String>,
     return_consumed_capacity: Option<String>,
@@ -211,26 +216,21 @@ pub(super) async fn write_item(
     mutation.id = call.id;
     let mutation = Arc::new(mutation);
     let images = commit(call, admit(call, &mutation, returned.is_some()), &mutation).await?;
-    consumed.write(&mutation.table, &images);
+    consumed.write(&mutation.table, &images)?;
+    let image = mutation.returned_image(&images).map(decode).transpose()?;
     let attributes = match (returned.as_deref(), &mutation.change) {
-        (Some("ALL_OLD"), _) => images.old,
-        (Some("ALL_NEW"), _) => images.new,
-        (Some("UPDATED_OLD"), Change::Update(update)) => {
-            images.old.map(|it| update.changed_parts(&it).into())
+        (Some("UPDATED_OLD" | "UPDATED_NEW"), Change::Update(update)) => {
+            image.map(|it| update.changed_parts(&it))
         }
-        (Some("UPDATED_NEW"), Change::Update(update)) => {
-            images.new.map(|it| update.changed_parts(&it).into())
-        }
-        _ => None,
+        _ => image,
     };
     Ok(Response::default()
-        .with(
-            "Attributes",
-            attributes.as_deref().filter(|it| !it.is_empty()),
-        )
+        .with("Attributes", attributes.filter(|it| !it.is_empty()))
         .with("ConsumedCapacity", consumed.single())
         .with(
             "ItemCollectionMetrics",
-            wants_collection.then(|| collection(&mutation)).flatten(),
+            wants_collection
+                .then(|| collection(&mutation.table, &mutation.key))
+                .flatten(),
         ))
 }

@@ -22,7 +22,7 @@ pub(crate) fn encode(item: &Item) -> Result<Bytes> {
             json.len()
         ))
     );
-    Ok(json.into())
+    Ok(json.into_boxed_slice().into())
 }
 
 pub(crate) fn decode(stored: &[u8]) -> Result<Item> {

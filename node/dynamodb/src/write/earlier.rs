@@ -5,7 +5,6 @@
 //! that cannot succeed. The row reports the earlier outcome, or else records the failure, so that a delayed write is never applied. The
 //! attempt then continues as a transaction with a marker.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use hansa_consistency::unstable::transaction::Verdict;
 use hansa_proto::v1::ReplyHeader;
 
 use super::markers::is_applied;
-use super::{Change, Images, Mutation, Returned};
+use super::{Images, Mutation, Returned};
 use crate::error::{Error, Result};
 use crate::limits::CLIENT_TOKEN_LASTS;
 use crate::native::{Access, Native, SingleUseId};
@@ -52,7 +51,7 @@ pub(super) async fn find(
         let read = native.transact(rows, 0, |_| Verdict::Commit(vec![None]));
         let (values, header) = read.await?;
         if let Some(item) = claimant.check(&values)? {
-            return Ok(Some((mutation.replayed(&item)?, header)));
+            return Ok(Some((Images::replayed(item), header)));
         }
     }
     let now_ms = native.node.now_ms();
@@ -88,15 +87,14 @@ async fn images_at(native: &Native, mutation: &Mutation, etag: Bytes) -> Result<
         )
     };
     let new = match mutation.returned {
-        Returned::Nothing => {
-            matches!(mutation.change, Change::Put).then(|| Arc::clone(&mutation.given))
-        }
+        Returned::Nothing => mutation.encoded.clone(),
         Returned::Old => return Err(lost()),
         Returned::New => {
             let (address, within) = (mutation.address.clone(), native.time_left());
             let node = &native.node;
             let value = node.value_at(&address.keyspace, address.key, address.sort, etag, within);
-            mutation.image_of(value.await.ok().flatten().ok_or_else(lost)?.as_ref())?
+            let value = value.await.ok().flatten().ok_or_else(lost)?;
+            mutation.image_of(value.as_ref())?.map(|it| it.1)
         }
     };
     Ok(Images { old: None, new })

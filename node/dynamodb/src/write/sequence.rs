@@ -58,7 +58,7 @@ impl Sequence {
     fn evaluate(&self, values: &[Observed]) -> Result<Evaluation> {
         let (of_stream, markers) = values[1..].split_at(self.recording.len());
         let stored = values[0].value.as_ref();
-        let (mut item, mut markers) = (self.mutations[0].0.image_of(stored)?, markers.chunks(1));
+        let (mut item, mut markers) = (stored.cloned(), markers.chunks(1));
         let (mut results, mut marks) = (Vec::new(), Vec::new());
         let (mut combined, mut bytes) = (None::<Effect>, 0);
         for (mutation, claimant) in &self.mutations {
@@ -67,11 +67,11 @@ impl Sequence {
                     .check(markers.next().unwrap_or_default())
                     .transpose()
             {
-                results.push(earlier.and_then(|it| mutation.replayed(&it)));
+                results.push(earlier.map(Images::replayed));
                 marks.push(None);
                 continue;
             }
-            let (result, effect) = match mutation.apply(item.clone()) {
+            let (result, effect) = match mutation.apply(item.as_ref()) {
                 Ok((images, effect)) => (Ok(images), effect),
                 Err(error) => (Err(error), None),
             };
@@ -80,7 +80,9 @@ impl Sequence {
                 .as_ref()
                 .filter(|it| effect.is_some() || it.is_in_doubt());
             let mark = match (marking, &result) {
-                (Some(it), Ok(images)) => Some(it.applied(&mutation.returned_item(images)?)),
+                (Some(it), Ok(images)) => {
+                    Some(it.applied(mutation.returned_image(images).unwrap_or_default()))
+                }
                 (Some(it), Err(_)) => Some(it.rejected(0)?),
                 (None, _) => None,
             };

@@ -1,6 +1,5 @@
 //! Commits a mutation with a plain native write, or with a compare-and-set if it depends on its item.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_proto::v1::{Level, ReplyHeader};
@@ -25,9 +24,10 @@ pub(super) async fn commit_blindly(
     native: &Native,
     mutation: &Mutation,
 ) -> Result<(Images, ReplyHeader)> {
-    let (native, value) = (identified(native, mutation, 0), mutation.encoded.clone());
-    let new = value.as_ref().map(|_| Arc::clone(&mutation.given));
-    let header = native.set(&mutation.address, value, Duration::ZERO).await?;
+    let (native, new) = (identified(native, mutation, 0), mutation.encoded.clone());
+    let header = native
+        .set(&mutation.address, new.clone(), Duration::ZERO)
+        .await?;
     Ok((Images { old: None, new }, header))
 }
 
@@ -50,9 +50,7 @@ pub(super) async fn commit_by_swap(
             Some(version) => version,
             None => native.get(address, at(Level::Eventual)).await?,
         };
-        let applied = mutation
-            .image_of(version.value.as_ref())
-            .and_then(|it| mutation.apply(it));
+        let applied = mutation.apply(version.value.as_ref());
         confirmed = match applied {
             Ok((_, Some(_))) if swaps == SWAPS_MAX || !is_alone() => return Ok(None),
             Ok((images, Some(effect))) => {

@@ -1,6 +1,7 @@
 //! The markers of a transaction's client token.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,14 +10,13 @@ use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::{Level, ReplyHeader};
 
-use super::Mutation;
 use super::markers::{self, Claimant, is_applied};
 use crate::catalog::rows::{DEFAULT_KEYSPACE, REGIONAL_KEYSPACE};
 use crate::digest::digest;
 use crate::error::Result;
 use crate::format::{FormatHistory, OldMarkers};
 use crate::native::{Access, Native, Row, at};
-use crate::table::Address;
+use crate::table::{Address, Table};
 
 /// The time for a transaction on the markers alone, also if the request's time is over.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
@@ -31,8 +31,8 @@ pub(crate) struct Token {
 
 /// The keyspaces of the markers. One is a keyspace of the transaction, so it is available whenever the items are. Another is `dynamodb` or
 /// `dynamodb-regional` if that involves no further region, so that the token is also recognized for items of other keyspaces.
-fn keyspaces<'a>(node: &LocalNode, mutations: &'a [Mutation]) -> BTreeSet<&'a str> {
-    let used = BTreeSet::from_iter(mutations.iter().map(|it| it.table.keyspace.as_str()));
+fn keyspaces<'a>(node: &LocalNode, tables: &'a [Arc<Table>]) -> BTreeSet<&'a str> {
+    let used = BTreeSet::from_iter(tables.iter().map(|it| it.keyspace.as_str()));
     let placement = |name: &str| {
         let facts = node.keyspace(name).ok();
         facts.map(|it| (it.regions, it.voters, it.is_regional))
@@ -98,12 +98,12 @@ impl Token {
         format: &FormatHistory,
         [user, token]: [&str; 2],
         claimant: Claimant,
-        mutations: &[Mutation],
+        tables: &[Arc<Table>],
     ) -> Result<Token> {
         // No table's name has a `#`.
         let key = Bytes::from(format!("#token/{user}/{token}"));
         let mut reads = Vec::new();
-        for keyspace in keyspaces(&native.node, mutations) {
+        for keyspace in keyspaces(&native.node, tables) {
             reads.push(markers_in(native, keyspace, &key, format));
         }
         let found = try_join_all(reads).await?;

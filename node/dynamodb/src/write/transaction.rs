@@ -11,15 +11,46 @@ use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::{Change, Effect, Images, Mutation, Token, Writers};
 use crate::error::{Error, Result, ensure, invalid};
-use crate::item::size_of;
+use crate::item::Item;
 use crate::limits::TRANSACTION_BYTES_MAX;
 use crate::native::{Access, Native, at};
 use crate::streams::recording::Recording;
-use crate::table::Table;
+use crate::table::{Address, Table};
+
+type Rebuild = Box<dyn Fn(Arc<Table>) -> Result<Mutation> + Send + Sync>;
+
+/// One item of a transaction. Its mutation is built again for each evaluation, so that only one of them has its values as trees.
+pub(crate) struct Step {
+    pub(crate) table: Arc<Table>,
+    pub(crate) address: Address,
+    pub(crate) key: Item,
+    access: Access,
+    rebuild: Rebuild,
+}
+
+impl Step {
+    /// `rebuild` must return the same mutation, given its table.
+    pub(crate) fn new(mutation: Mutation, rebuild: Rebuild) -> Step {
+        Step {
+            access: match mutation.change {
+                Change::Check => Access::Read,
+                _ => Access::Update,
+            },
+            table: mutation.table,
+            address: mutation.address,
+            key: mutation.key,
+            rebuild,
+        }
+    }
+
+    fn apply(&self, row: &Observed) -> Result<(Images, Option<Effect>)> {
+        (self.rebuild)(Arc::clone(&self.table))?.apply(row.value.as_ref())
+    }
+}
 
 pub(crate) struct Transaction {
-    pub(crate) mutations: Vec<Mutation>,
-    /// One for each mutation.
+    pub(crate) steps: Vec<Step>,
+    /// One for each step.
     recordings: Vec<Recording>,
     token: Option<Token>,
     /// Whether an earlier attempt of the request may have committed.
@@ -103,17 +134,17 @@ pub(crate) fn error_of(failure: Failure, tables: &[Arc<Table>]) -> Error {
 impl Transaction {
     pub(crate) fn new(
         node: &LocalNode,
-        mutations: Vec<Mutation>,
+        steps: Vec<Step>,
         token: Option<Token>,
         is_in_doubt: bool,
     ) -> Result<Arc<Transaction>> {
-        let recordings = mutations.iter().map(|it| match it.change {
-            Change::Check => Ok(Recording::default()),
+        let recordings = steps.iter().map(|it| match it.access {
+            Access::Read => Ok(Recording::default()),
             _ => Recording::new(node, &it.table, &it.address),
         });
         Ok(Arc::new(Transaction {
             recordings: recordings.collect::<Result<_>>()?,
-            mutations,
+            steps,
             token,
             is_in_doubt,
         }))
@@ -142,18 +173,19 @@ impl Transaction {
 
     /// Returns the images, and the writes to the items and to the rows of their streams.
     fn apply(&self, values: &[Observed]) -> Result<(Vec<Images>, Vec<Option<Write>>)> {
-        let (items, mut of_streams) = values.split_at(self.mutations.len());
-        let results = self.mutations.iter().zip(items);
-        let results = results.map(|(it, row)| it.apply(it.image_of(row.value.as_ref())?));
-        let applied = unless_canceled(results.collect())?;
-        let written = applied.iter().filter(|it| it.1.is_some());
-        check_size(
-            written
-                .filter_map(|it| it.0.new.as_deref())
-                .map(size_of)
-                .sum(),
-        )?;
-        let (images, effects): (Vec<_>, Vec<_>) = applied.into_iter().unzip();
+        let (items, mut of_streams) = values.split_at(self.steps.len());
+        let (mut results, mut bytes) = (Vec::new(), 0);
+        for (step, row) in self.steps.iter().zip(items) {
+            let result = step.apply(row);
+            if let Ok((_, Some(effect))) = &result {
+                bytes += effect.item_size;
+            }
+            // Beyond the limit, only the reasons for a cancellation matter.
+            results.push(result.map(|it| (bytes <= TRANSACTION_BYTES_MAX).then_some(it)));
+        }
+        let applied = unless_canceled(results)?;
+        check_size(bytes)?;
+        let (images, effects): (Vec<_>, Vec<_>) = applied.into_iter().flatten().unzip();
         let mut writes: Vec<_> = effects
             .iter()
             .map(|it| it.as_ref().map(Effect::write))
@@ -183,15 +215,15 @@ impl Transaction {
             }
         }
         let _writers: Vec<_> = self
-            .mutations
+            .steps
             .iter()
-            .filter(|it| !matches!(it.change, Change::Check))
+            .filter(|it| it.access != Access::Read)
             .map(|it| writers.enter(&it.address))
             .collect();
-        let items = self.mutations.iter().map(|it| match it.change {
-            Change::Check => (it.address.clone().into(), Access::Read),
-            _ => (it.address.clone().into(), Access::Update),
-        });
+        let items = self
+            .steps
+            .iter()
+            .map(|it| (it.address.clone().into(), it.access));
         let rows = items
             .chain(self.recordings.iter().flat_map(Recording::rows))
             .chain(self.token.iter().flat_map(|it| it.rows.clone()))
@@ -218,11 +250,7 @@ impl Transaction {
         native: &Native,
         failure: Failure,
     ) -> Result<(Outcome, ReplyHeader)> {
-        let tables: Vec<_> = self
-            .mutations
-            .iter()
-            .map(|it| Arc::clone(&it.table))
-            .collect();
+        let tables: Vec<_> = self.steps.iter().map(|it| Arc::clone(&it.table)).collect();
         let error = error_of(failure, &tables);
         if error.reason != "CONTENDED" || error.may_have_applied() {
             return Err(error);
@@ -241,14 +269,11 @@ impl Transaction {
     /// The outcome of a repeated request. The items only decide its consumed capacity, so one that cannot be read counts as absent.
     async fn replayed(&self, native: &Native) -> Outcome {
         let mut images = Vec::new();
-        for mutation in &self.mutations {
-            let read = native.get(&mutation.address, at(Level::Eventual)).await;
-            let old = read.and_then(|it| mutation.image_of(it.value.as_ref()));
-            let old = old.unwrap_or_default();
-            images.push(Images {
-                new: old.clone(),
-                old,
-            });
+        for Step { table, address, .. } in &self.steps {
+            let read = native.get(address, at(Level::Eventual)).await;
+            let value = read.ok().and_then(|it| it.value);
+            let item = value.filter(|it| table.item_in(&address.key, &address.sort, it).is_ok());
+            images.push(Images::replayed(item.unwrap_or_default()));
         }
         Outcome {
             images,
@@ -262,5 +287,35 @@ fn in_progress(error: Error) -> Error {
     match error.is_temporary() {
         true => Error::transaction_in_progress(error.reason),
         false => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value as Json, json};
+
+    use super::*;
+    use crate::error::CONDITION_FAILED;
+
+    #[test]
+    fn cancellation_has_the_reason_and_the_item_of_each_step() {
+        let item = json!({"p": {"S": "a"}});
+        let failed =
+            Error::new(CONDITION_FAILED, "failed").with("Item", item.to_string().into_bytes());
+        let error = unless_canceled(vec![Ok(()), Err(failed), Err(invalid("wrong"))]).unwrap_err();
+        assert!(
+            error
+                .message
+                .ends_with("[None, ConditionalCheckFailed, ValidationError]")
+        );
+        let body: Json = serde_json::from_slice(&error.to_json()).unwrap();
+        assert_eq!(
+            body["CancellationReasons"],
+            json!([
+                {"Code": "None"},
+                {"Code": "ConditionalCheckFailed", "Message": "failed", "Item": item},
+                {"Code": "ValidationError", "Message": "wrong"},
+            ])
+        );
     }
 }

@@ -4,9 +4,11 @@ use serde::Deserialize;
 
 use crate::constraints::{Constraints, table_name};
 use crate::error::{Result, ensure, invalid};
-use crate::expression::legacy::{self, Comparisons};
-use crate::expression::{Condition, Names, Placeholders, Projection, check_styles};
-use crate::item::Item;
+use crate::expression::legacy::{self, AttributeNames, Comparisons};
+use crate::expression::{
+    Condition, Names, Placeholders, Projection, bounded_names, bounded_values, check_styles,
+};
+use crate::item::{self, Item};
 use crate::operations::capacity::Consumed;
 
 #[derive(Deserialize)]
@@ -17,13 +19,16 @@ pub(in crate::operations) struct PageRequest {
     select: Option<String>,
     limit: Option<i32>,
     consistent_read: Option<bool>,
+    #[serde(default, deserialize_with = "item::bounded")]
     exclusive_start_key: Option<Item>,
     projection_expression: Option<String>,
     filter_expression: Option<String>,
     key_condition_expression: Option<String>,
+    #[serde(default, deserialize_with = "bounded_names")]
     expression_attribute_names: Option<Names>,
+    #[serde(default, deserialize_with = "bounded_values")]
     expression_attribute_values: Option<Item>,
-    attributes_to_get: Option<Vec<String>>,
+    attributes_to_get: Option<AttributeNames>,
     pub(super) query_filter: Option<Comparisons>,
     scan_filter: Option<Comparisons>,
     conditional_operator: Option<String>,
@@ -175,7 +180,7 @@ impl PageRequest {
         };
         let projection = match &self.projection_expression {
             Some(text) => Some(Projection::parse(text, &mut placeholders)?),
-            None => legacy::projection(self.attributes_to_get)?,
+            None => legacy::projection(self.attributes_to_get.as_ref())?,
         };
         placeholders.check_all_used()?;
         let options = PageOptions {

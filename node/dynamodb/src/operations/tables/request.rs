@@ -1,14 +1,30 @@
 //! The parameters of `CreateTable` and `UpdateTable`, and the constraints on each of them.
 
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 
 use super::tags::Tag;
 use crate::constraints::Constraints;
 use crate::error::{Result, ensure, invalid};
+use crate::item::pass;
+use crate::parsing::List;
 
 /// Far more than any valid request has. It bounds the work of the later checks.
 const LIST_MAX: usize = 1000;
+
+/// Deserializes a list whose members take much memory even if they are empty.
+fn short_list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> std::result::Result<Option<Vec<T>>, D::Error> {
+    let list = Option::<List<T, LIST_MAX>>::deserialize(deserializer)?;
+    ensure!(
+        list.as_ref().is_none_or(|it| it.length <= LIST_MAX),
+        pass(invalid(format!(
+            "A list of indexes or replicas must have length less than or equal to {LIST_MAX}"
+        )))
+    );
+    Ok(list.map(|it| it.members))
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -16,9 +32,13 @@ pub(in crate::operations) struct TableRequest {
     pub(super) table_name: Option<String>,
     pub(super) attribute_definitions: Option<Vec<AttributeDefinition>>,
     pub(super) key_schema: Option<Vec<KeyElement>>,
+    #[serde(default, deserialize_with = "short_list")]
     pub(super) local_secondary_indexes: Option<Vec<IndexRequest>>,
+    #[serde(default, deserialize_with = "short_list")]
     pub(super) global_secondary_indexes: Option<Vec<IndexRequest>>,
+    #[serde(default, deserialize_with = "short_list")]
     pub(super) global_secondary_index_updates: Option<Vec<Action<IndexRequest>>>,
+    #[serde(default, deserialize_with = "short_list")]
     pub(super) replica_updates: Option<Vec<Action<Replica>>>,
     pub(super) multi_region_consistency: Option<String>,
     pub(super) billing_mode: Option<String>,

@@ -1,0 +1,201 @@
+//! Parses a request within a small multiple of its size.
+//!
+//! The lists and maps here stop growing at their limits. The parts of a batch or a transaction stay JSON, and become trees one at a time.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+
+use crate::error::Result;
+use crate::item::{self, pass};
+
+/// Longer JSON is parsed while another thread takes over the runtime's tasks.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+fn parse_with<T>(json: &[u8], parser: fn(&[u8]) -> Result<T>) -> Result<T> {
+    match json.len() <= INLINE_BYTES_MAX {
+        true => parser(json),
+        false => tokio::task::block_in_place(|| parser(json)),
+    }
+}
+
+/// Parses the body of a request.
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    parse_with(body, item::parse::<T>)
+}
+
+/// The JSON of a `T`. It is checked with the rest of its request, so its errors take precedence over those of the handler.
+pub(crate) struct Deferred<T> {
+    json: Box<RawValue>,
+    decoded: PhantomData<fn() -> T>,
+}
+
+impl<T: DeserializeOwned> Deferred<T> {
+    pub(crate) fn decode(&self) -> Result<T> {
+        parse_with(self.json.get().as_bytes(), item::parse_part::<T>)
+    }
+}
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for Deferred<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        let json = <&RawValue>::deserialize(deserializer)?;
+        item::parse_part::<T>(json.get().as_bytes()).map_err(pass::<D::Error>)?;
+        Ok(Deferred {
+            json: json.to_owned(),
+            decoded: PhantomData,
+        })
+    }
+}
+
+/// A list that keeps its first `MAX` members, and counts the others. Reject it unless its length is at most `MAX`.
+pub(crate) struct List<T, const MAX: usize> {
+    pub(crate) members: Vec<T>,
+    pub(crate) length: usize,
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for List<T, MAX> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> std::result::Result<Self, A::Error> {
+        while self.length < MAX {
+            let Some(member) = list.next_element::<T>()? else {
+                return Ok(self);
+            };
+            self.members.push(member);
+            self.length += 1;
+        }
+        while list.next_element::<IgnoredAny>()?.is_some() {
+            self.length += 1;
+        }
+        Ok(self)
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for List<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        deserializer.deserialize_seq(Self {
+            members: Vec::new(),
+            length: 0,
+        })
+    }
+}
+
+/// A map that skips the rest of its entries once it has more than `MAX`. Reject it unless it has at most `MAX`.
+#[derive(Serialize)]
+pub(crate) struct Entries<T, const MAX: usize>(pub(crate) BTreeMap<String, T>);
+
+impl<T, const MAX: usize> Default for Entries<T, MAX> {
+    fn default() -> Self {
+        Entries(BTreeMap::new())
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for Entries<T, MAX> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> std::result::Result<Self, A::Error> {
+        while let Some(name) = map.next_key::<String>()? {
+            if self.0.len() <= MAX {
+                self.0.insert(name, map.next_value::<T>()?);
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(self)
+    }
+}
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Entries<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::item::Item;
+
+    thread_local! {
+        /// The number of `Counted` values that exist, and its peak.
+        static ALIVE: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
+    }
+
+    struct Counted;
+
+    impl<'de> Deserialize<'de> for Counted {
+        fn deserialize<D: Deserializer<'de>>(
+            deserializer: D,
+        ) -> std::result::Result<Self, D::Error> {
+            IgnoredAny::deserialize(deserializer)?;
+            let (alive, peak) = ALIVE.get();
+            ALIVE.set((alive + 1, peak.max(alive + 1)));
+            Ok(Counted)
+        }
+    }
+
+    impl Drop for Counted {
+        fn drop(&mut self) {
+            let (alive, peak) = ALIVE.get();
+            ALIVE.set((alive - 1, peak));
+        }
+    }
+
+    #[test]
+    fn list_counts_the_members_that_it_does_not_keep() {
+        for (length, kept) in [(0, 0), (2, 2), (3, 3), (1000, 3)] {
+            let json = serde_json::to_string(&Vec::from_iter(0..length)).unwrap();
+            let list: List<usize, 3> = serde_json::from_str(&json).unwrap();
+            assert_eq!(
+                (list.length, list.members),
+                (length, Vec::from_iter(0..kept))
+            );
+        }
+    }
+
+    #[test]
+    fn map_keeps_one_entry_more_than_its_limit() {
+        let entries: Entries<u8, 2> = parse(br#"{"a":1,"a":2,"b":3,"c":4,"d":5}"#).unwrap();
+        assert_eq!(
+            serde_json::to_string(&entries).unwrap(),
+            r#"{"a":2,"b":3,"c":4}"#
+        );
+    }
+
+    #[test]
+    fn deferred_parts_are_decoded_one_at_a_time() {
+        ALIVE.set((0, 0));
+        let list: List<Deferred<Counted>, 3> = serde_json::from_str("[{}, {}, {}]").unwrap();
+        assert_eq!((list.members.len(), ALIVE.get()), (3, (0, 1)));
+    }
+
+    #[test]
+    fn deferred_part_has_the_value_or_the_error_of_its_tree() {
+        for value in [
+            r#"{"N":"1.0"}"#,
+            r#"{"N":"x"}"#,
+            r#"{"SS":["a","a"]}"#,
+            "{}",
+        ] {
+            let json = format!(r#"{{"part": {{"a": {value}}}}}"#);
+            let direct =
+                parse::<BTreeMap<String, Item>>(json.as_bytes()).map(|it| it["part"].clone());
+            let deferred = parse::<BTreeMap<String, Deferred<Item>>>(json.as_bytes());
+            assert_eq!(deferred.map(|it| it["part"].decode().unwrap()), direct);
+        }
+    }
+}
