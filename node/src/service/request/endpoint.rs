@@ -219,6 +219,27 @@ impl LocalNode {
         key_id: &str,
         verify: impl FnOnce(&str) -> Result<(), E>,
     ) -> Result<Client, E> {
+        if let Some(client) = self.check_key(extensions, key_id, verify).await? {
+            return Ok(client);
+        }
+        let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
+        let signed = edge.identify_now(&connection.signed_with(key_id));
+        if let Some(denial) = signed.denial() {
+            let failure = Failure::from(denial.clone());
+            edge.count(&signed, "authenticate", None, failure.reason);
+            return Err(failure.into());
+        }
+        Ok(Client(signed))
+    }
+
+    /// The part of [`LocalNode::identify`] that reveals nothing about the key's user, so that `verify` may check less than the whole
+    /// signature. Returns a client only if the connection alone identifies it.
+    pub async fn check_key<E: From<Failure>>(
+        &self,
+        extensions: &Extensions,
+        key_id: &str,
+        verify: impl FnOnce(&str) -> Result<(), E>,
+    ) -> Result<Option<Client>, E> {
         let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
         if let Some(left) = MEET_WITHIN.checked_sub(edge.started.elapsed()) {
             // After a timeout, serve the request anyway. It may not need the peers.
@@ -227,7 +248,7 @@ impl LocalNode {
         let unsigned = edge.identify(&connection).await;
         if !edge.has_rules() {
             let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));
-            return Ok(checked.map(|()| Client(unsigned))?);
+            return Ok(checked.map(|()| Some(Client(unsigned)))?);
         }
         let secret = edge
             .access()
@@ -236,13 +257,7 @@ impl LocalNode {
             .map_err(|it| Failure::from(it).into())
             .and_then(|it| verify(&it));
         verified.inspect_err(|_| edge.count(&unsigned, "authenticate", None, "UNAUTHENTICATED"))?;
-        let signed = edge.identify_now(&connection.signed_with(key_id));
-        if let Some(denial) = signed.denial() {
-            let failure = Failure::from(denial.clone());
-            edge.count(&signed, "authenticate", None, failure.reason);
-            return Err(failure.into());
-        }
-        Ok(Client(signed))
+        Ok(None)
     }
 
     /// Counts a request in the audit log. [`LocalNode::admit`] and [`LocalNode::administer`] do so themselves, whatever their outcome.
