@@ -148,6 +148,9 @@ pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 /// The largest body of a request to the DynamoDB endpoint, as in DynamoDB.
 pub(crate) const ENDPOINT_BODY_BYTES_MAX: usize = 16 << 20;
 
+/// The largest body that the endpoint reads before it has checked the request's headers. A small request is spared the second check.
+pub(crate) const ENDPOINT_UNSCREENED_BYTES_MAX: u64 = 64 << 10;
+
 /// The most bytes in the bodies of all requests that the endpoint is reading or serving.
 pub(crate) const ENDPOINT_BODIES_BYTES_MAX: usize = 128 << 20;
 

@@ -90,6 +90,14 @@ fn error_of(rejection: Rejection) -> Error {
 }
 
 impl Endpoint for Service {
+    fn screen<'a>(&'a self, head: &'a Parts) -> BoxFuture<'a, Option<Response<Vec<u8>>>> {
+        async move {
+            let error = self.check_headers(head).await.err()?;
+            Some(self.finish(self.attempt(head), Err(error), HeaderMap::new()))
+        }
+        .boxed()
+    }
+
     fn respond(
         self: Arc<Self>,
         head: Parts,
@@ -151,6 +159,17 @@ impl Service {
     fn now(&self) -> [i64; 2] {
         let dates = self.node.dates();
         [dates.earlier_ms(), dates.later_ms()].map(|ms| (ms / 1000) as i64)
+    }
+
+    /// The checks of [`Service::serve`] that do not need the body.
+    async fn check_headers(&self, head: &Parts) -> Result<()> {
+        operations::handler(target(head))?;
+        let signature = Signature::parse(head)?;
+        let verify = |_: &str| signature.check_headers(head, self.now());
+        let checked = self
+            .node
+            .check_key(&head.extensions, signature.key_id, verify);
+        checked.await.map(drop)
     }
 
     /// `attempt` is given for a write.

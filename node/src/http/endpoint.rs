@@ -18,12 +18,18 @@ use tokio::time::timeout;
 
 use super::probes::Accepted;
 use super::{body, guard};
-use crate::limits::{ENDPOINT_BODIES_BYTES_MAX, ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN};
+use crate::limits::{
+    ENDPOINT_BODIES_BYTES_MAX, ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN,
+    ENDPOINT_UNSCREENED_BYTES_MAX,
+};
 use crate::service::request::endpoint::{LocalNode, Tables};
 use crate::settings::HttpSettings;
 
 /// The server of another protocol over HTTP.
 pub trait Endpoint: Tables {
+    /// Returns the response to a request whose headers suffice to reject it.
+    fn screen<'a>(&'a self, head: &'a Parts) -> BoxFuture<'a, Option<Response<Vec<u8>>>>;
+
     /// Answers a request, or reports in the protocol's own form why it was rejected.
     fn respond(
         self: Arc<Self>,
@@ -86,6 +92,16 @@ impl Server {
         }
         if let Some(ConnectInfo::<Accepted>(accepted)) = head.extensions.remove() {
             head.extensions.insert(ConnectInfo(accepted.shown));
+        }
+        let declared = body.size_hint().upper();
+        if declared.is_none_or(|it| it > ENDPOINT_UNSCREENED_BYTES_MAX)
+            && guard::origin_refusal(&self.allowed, &head.uri, &head.headers).is_none()
+            && let Some(mut response) = self.endpoint.screen(&head).await
+        {
+            body::discard(Request::from_parts(head.clone(), body)).await;
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+            return response.map(Body::from);
         }
         let mut held = None;
         let read = timeout(ENDPOINT_BODY_WITHIN, self.read(&head, body, &mut held)).await;

@@ -105,14 +105,9 @@ impl<'a> Signature<'a> {
         })
     }
 
-    /// `now` has the earlier and the later of the cluster's two times, as Unix time in seconds.
-    pub(super) fn verify(
-        &self,
-        head: &Parts,
-        body: &[u8],
-        secret: &str,
-        now: [i64; 2],
-    ) -> Result<()> {
+    /// Checks everything that does not depend on the body. `now` has the earlier and the later of the cluster's two times, as Unix time in
+    /// seconds.
+    pub(super) fn check_headers(&self, head: &Parts, now: [i64; 2]) -> Result<()> {
         let date = header(head, "x-amz-date").unwrap_or_default();
         check_time(date, now)?;
         ensure!(
@@ -138,6 +133,18 @@ impl<'a> Signature<'a> {
             self.signed_headers.split(';').is_sorted_by(|a, b| a < b),
             incomplete("SignedHeaders must be sorted and distinct.")
         );
+        Ok(())
+    }
+
+    pub(super) fn verify(
+        &self,
+        head: &Parts,
+        body: &[u8],
+        secret: &str,
+        now: [i64; 2],
+    ) -> Result<()> {
+        self.check_headers(head, now)?;
+        let date = header(head, "x-amz-date").unwrap_or_default();
         let text = format!(
             "{ALGORITHM}\n{date}\n{}\n{}",
             self.scope,
