@@ -212,11 +212,16 @@ impl Maintenance {
         loop {
             let (page, took) = self.page(&table, table.item_prefix(), token).await?;
             let condition = self.expiry_condition(&table);
-            let items = page.rows.iter().filter_map(|it| decode(value_of(it)).ok());
-            let (expired, kept): (Vec<Item>, Vec<Item>) =
-                items.partition(|item| condition.as_ref().is_some_and(|it| it.holds(item)));
-            kept.iter()
-                .for_each(|it| count(&mut statistics, &table, it));
+            let mut expired = Vec::new();
+            for row in &page.rows {
+                let Ok(item) = decode(value_of(row)) else {
+                    continue;
+                };
+                match condition.as_ref().is_some_and(|it| it.holds(&item)) {
+                    true => expired.push(table.keys.key_of(&item)),
+                    false => count(&mut statistics, &table, &item),
+                }
+            }
             if !expired.is_empty() {
                 self.expire(&table, &expired).await?;
             }
@@ -265,7 +270,7 @@ impl Maintenance {
     }
 
     /// Deletes items if they are still expired under the table's current definition.
-    async fn expire(&self, swept: &Table, items: &[Item]) -> Result<()> {
+    async fn expire(&self, swept: &Table, keys: &[Item]) -> Result<()> {
         let native = Native::new(&self.node);
         let table = self
             .catalog
@@ -278,10 +283,10 @@ impl Maintenance {
             return Ok(());
         };
         let mut deletes = Vec::new();
-        for item in items {
+        for key in keys {
             let mutation = Mutation::new(
                 Arc::clone(&table),
-                table.keys.key_of(item),
+                key.clone(),
                 Change::Expire,
                 Some(condition.clone()),
             )?;

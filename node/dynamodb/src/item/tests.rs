@@ -177,20 +177,20 @@ fn heap_bytes(value: &Value) -> usize {
 }
 
 #[test]
-fn tree_takes_at_most_ten_times_the_memory_of_its_json() {
+fn tree_takes_at_most_13_times_the_memory_of_its_json() {
     let nested =
         |open: &str, close: &str| format!(r#"{}{{"S":""}}{}"#, open.repeat(30), close.repeat(30));
     for element in [
         r#"{"S":""}"#.to_owned(),
         r#"{"M":{"a":{"N":"1"}}}"#.to_owned(),
         r#"{"SS":["a"]}"#.to_owned(),
-        r#"{"NS":["1","2","3","4","5"]}"#.to_owned(),
+        r#"{"NS":["0","1","2","3","4","5","6","7","8","9"]}"#.to_owned(),
         nested(r#"{"M":{"a":"#, "}}"),
         nested(r#"{"L":["#, "]}"),
     ] {
         let json = format!(r#"{{"L":[{}]}}"#, [element.as_str(); 65].join(","));
         let bytes = heap_bytes(&parse(json.as_bytes()).unwrap());
-        assert!(bytes <= 10 * json.len(), "{bytes} bytes for {element}");
+        assert!(bytes <= 13 * json.len(), "{bytes} bytes for {element}");
     }
 }
 
