@@ -158,3 +158,19 @@ def test_gzip_body_is_decompressed_after_its_signature_is_verified(secure, owner
     assert read(owner, "Orders", key) is None
     assert put(owner_keys, gzip.compress) == "OK"
     assert read(owner, "Orders", key) == key
+
+
+def test_large_request_with_an_unknown_key_is_rejected_by_its_headers(secure, owner, owner_keys, key):
+    large = key | item(text="x" * 300_000)
+
+    def closes_connection(keys, code):
+        with rejected(code) as caught:
+            secure.client(keys=keys).put_item(TableName="Orders", Item=large)
+        return caught.value.response["ResponseMetadata"]["HTTPHeaders"].get("connection") == "close"
+
+    # The node closes the connection only if it has not read the body as a request.
+    assert closes_connection(("unknown", "wrong"), "UnrecognizedClientException")
+    assert not closes_connection((owner_keys[0], "wrong"), "InvalidSignatureException")
+    assert read(owner, "Orders", key) is None
+    owner.put_item(TableName="Orders", Item=large)
+    assert read(owner, "Orders", key) == large
