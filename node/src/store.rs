@@ -58,13 +58,13 @@ pub mod verify;
 pub(crate) mod warm;
 
 use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::key::Order;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Family, Write};
 
 pub use self::error::StoreError;
@@ -176,12 +176,19 @@ pub trait Store: View + 'static {
     /// The store's engine.
     fn engine(&self) -> Engine;
 
-    /// Takes a snapshot, which later batches do not change. Drop it soon: the engine retains old data while it exists, and `sled`
-    /// copies every overwritten value into memory.
+    /// Takes a snapshot, which later batches do not change. Drop it after one page of bounded size, and do not wait for a client or
+    /// a peer meanwhile: the engine keeps later writes in memory while it exists.
     ///
     /// # Errors
     /// [`StoreError::Broken`] if the engine fails.
     fn snapshot(&self) -> Result<Box<dyn View>, StoreError>;
+
+    /// Returns a *frozen view*: the families `Data` and `Slot` of some shards, at one moment during the call. Unlike a snapshot, it may be
+    /// held for a long time. Reading any other record from it is a bug. May wait for a flush, so do not call it on the commit thread.
+    #[doc(hidden)]
+    fn freeze(&self, _shards: &RangeInclusive<ShardId>) -> Result<Box<dyn View>, StoreError> {
+        self.snapshot()
+    }
 
     /// Applies `batch` atomically. It is visible when this returns, but durable only after [`Store::sync`]. If two writes have the
     /// same key, the later write wins.

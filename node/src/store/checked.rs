@@ -3,12 +3,13 @@
 //! It enforces size limits and the reserve of free disk space, encodes and verifies records, and rejects all writes
 //! after a failed batch or sync. The tests are in `checked/tests.rs`.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use hansa_consistency::key::Order;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Family, Write};
 
 use super::directory::Directory;
@@ -272,6 +273,16 @@ impl<R: RawStore> Store for Checked<R> {
     fn snapshot(&self) -> Result<Box<dyn View>, StoreError> {
         Ok(Box::new(CheckedView {
             raw: self.raw.snapshot()?,
+            keys: self.keys.clone(),
+            _directory: self.directory.clone(),
+        }))
+    }
+
+    fn freeze(&self, shards: &RangeInclusive<ShardId>) -> Result<Box<dyn View>, StoreError> {
+        // A store that cannot write must still be able to serve a backup.
+        let may_flush = !self.is_poisoned() && self.room_for(0).is_ok();
+        Ok(Box::new(CheckedView {
+            raw: self.raw.freeze(shards, may_flush)?,
             keys: self.keys.clone(),
             _directory: self.directory.clone(),
         }))

@@ -25,7 +25,7 @@
 //! 1. This file: opening, writing and closing.
 //! 2. `lsm/segment.rs`, `lsm/batch.rs` and `lsm/checkpoint.rs`: the file formats.
 //! 3. `lsm/journal.rs` and `lsm/recovery.rs`: writing and replaying the journal.
-//! 4. `lsm/read.rs` and `lsm/gaps.rs`: snapshots and reads.
+//! 4. `lsm/read.rs`, `lsm/gaps.rs` and `lsm/frozen.rs`: snapshots, reads, and the views for long reads.
 //! 5. `lsm/workers.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
 //! 6. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
 //! 7. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
@@ -36,6 +36,7 @@ mod checkpoint;
 pub(super) mod damage;
 mod expiry;
 mod filter;
+mod frozen;
 mod gaps;
 mod garbage;
 mod journal;
@@ -51,16 +52,17 @@ mod tuning;
 mod workers;
 
 use std::fs;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_4;
-use hansa_consistency::key::Order;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family};
 use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
 
@@ -68,6 +70,7 @@ use self::batch::Update;
 use self::checkpoint::Checkpoint;
 use self::expiry::Expiry;
 use self::filter::Droppable;
+use self::frozen::FrozenView;
 use self::gaps::Gaps;
 use self::garbage::{Measured, Samples};
 use self::journal::Journal;
@@ -112,6 +115,10 @@ struct Db {
     releasing: Mutex<()>,
     work_changed: Condvar,
     snapshots: Snapshots,
+    /// An entry for each frozen view that may be open.
+    frozen_views: Mutex<Vec<Weak<()>>>,
+    /// How often the write buffers have been replaced because they were full.
+    filled_buffers: AtomicU64,
     droppable: Arc<Droppable>,
     /// The first failed write, sync, flush or compaction. Once it is set, all writes are rejected.
     failure: OnceLock<String>,
@@ -338,6 +345,17 @@ impl RawView for LsmStore {
 impl RawStore for LsmStore {
     fn snapshot(&self) -> Result<Box<dyn RawView>, StoreError> {
         Ok(Box::new(LsmView::of(&self.db)))
+    }
+
+    fn freeze(
+        &self,
+        shards: &RangeInclusive<ShardId>,
+        may_flush: bool,
+    ) -> Result<Box<dyn RawView>, StoreError> {
+        let view = guarded(Engine::Fjall, || {
+            Ok(FrozenView::of(&self.db, shards, may_flush))
+        })?;
+        Ok(Box::new(view))
     }
 
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {

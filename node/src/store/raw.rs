@@ -1,11 +1,11 @@
 //! The interface of an engine adapter, which stores raw bytes. `store/checked.rs` adds size limits and checksums. It also *poisons* the
 //! store after a failed write, so that all later writes are rejected.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use hansa_consistency::key::Order;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Family, Write};
 
 use super::{Engine, StoreError};
@@ -108,6 +108,42 @@ impl<'a> RawBatch<'a> {
     }
 }
 
+/// The families that a frozen view contains.
+pub(super) const FROZEN_FAMILIES: [Family; 2] = [Family::Data, Family::Slot];
+
+/// The keys of consecutive shards.
+pub(super) struct ShardRange {
+    start: [u8; 4],
+    end: Option<[u8; 4]>,
+}
+
+impl ShardRange {
+    pub(super) fn of(shards: &RangeInclusive<ShardId>) -> ShardRange {
+        ShardRange {
+            start: shards.start().prefix(),
+            end: shards.end().end(),
+        }
+    }
+
+    pub(super) fn start(&self) -> &[u8] {
+        &self.start
+    }
+
+    /// The first key after the shards, if there is one.
+    pub(super) fn end(&self) -> Option<&[u8]> {
+        self.end.as_ref().map(|it| &it[..])
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.start() <= key && self.end().is_none_or(|end| key < end)
+    }
+
+    /// Whether the shards contain all keys with `from <= key < to`.
+    pub(super) fn covers(&self, from: &[u8], to: Option<&[u8]>) -> bool {
+        self.start() <= from && self.end().is_none_or(|end| to.is_some_and(|to| to <= end))
+    }
+}
+
 /// Reads raw bytes. Callers pass keys within the size limits and `from < to`. `from` may be empty.
 pub(super) trait RawView: Send + Sync {
     /// The bytes under `key`. The result does not keep a much larger buffer alive.
@@ -128,6 +164,15 @@ pub(super) trait RawView: Send + Sync {
 pub(super) trait RawStore: RawView + 'static {
     /// Takes a snapshot.
     fn snapshot(&self) -> Result<Box<dyn RawView>, StoreError>;
+
+    /// As [`Store::freeze`](super::Store::freeze). The engine must not write to the disk unless `may_flush` is set.
+    fn freeze(
+        &self,
+        _shards: &RangeInclusive<ShardId>,
+        _may_flush: bool,
+    ) -> Result<Box<dyn RawView>, StoreError> {
+        self.snapshot()
+    }
 
     /// Applies a batch atomically. Its keys are within the size limits.
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError>;

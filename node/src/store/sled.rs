@@ -20,18 +20,19 @@ mod descending;
 mod snapshot;
 
 use std::fs::{self, File};
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hansa_consistency::key::Order;
+use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family, Write};
 use sled::{Db, IVec};
 
 use self::snapshot::{Overwritten, SledView};
-use super::raw::{RawBatch, RawStore, RawView, Visit, guarded};
+use super::raw::{RawBatch, RawStore, RawView, ShardRange, Visit, guarded};
 use super::{Engine, Options, StoreError};
 
 /// The engine's largest segment size. A tree node stays out of `blobs/` while it is below a quarter of this, 4 MiB. Both kinds of tree
@@ -85,7 +86,11 @@ impl SledStore {
     }
 
     fn view(&self) -> SledView {
-        let overwritten = Arc::<Overwritten>::default();
+        self.view_with(Overwritten::default())
+    }
+
+    fn view_with(&self, overwritten: Overwritten) -> SledView {
+        let overwritten = Arc::new(overwritten);
         let mut snapshots = self
             .0
             .snapshots
@@ -294,6 +299,15 @@ impl RawView for SledStore {
 impl RawStore for SledStore {
     fn snapshot(&self) -> Result<Box<dyn RawView>, StoreError> {
         Ok(Box::new(self.view()))
+    }
+
+    fn freeze(
+        &self,
+        shards: &RangeInclusive<ShardId>,
+        _may_flush: bool,
+    ) -> Result<Box<dyn RawView>, StoreError> {
+        let overwritten = Overwritten::of_shards(ShardRange::of(shards));
+        Ok(Box::new(self.view_with(overwritten)))
     }
 
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {

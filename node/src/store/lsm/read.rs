@@ -29,6 +29,10 @@ const RUN_BYTES_MAX: u32 = 64 << 10;
 /// Two log entries are neighbors if at most this many bytes are between them.
 const RUN_GAP_BYTES_MAX: u32 = 4096;
 
+/// A snapshot that is held while the write buffers fill up more often than this reveals a bug in its reader, because all of those buffers
+/// stay in memory. No read of one page takes that long.
+pub(super) const OUTLIVED_BUFFERS_MAX: u64 = 16;
+
 /// The store at one moment.
 pub(super) struct Snapshot {
     /// The snapshot shows the writes with a lower sequence number.
@@ -203,6 +207,24 @@ fn joined(a: Pointer, b: Pointer) -> Option<Pointer> {
 pub(super) struct LsmView {
     db: Arc<Db>,
     snapshot: Arc<Snapshot>,
+    /// The value of `Db::filled_buffers` when the view was created.
+    filled_buffers: u64,
+}
+
+impl Drop for LsmView {
+    fn drop(&mut self) {
+        let outlived = self.db.filled_buffers.load(Ordering::Relaxed) - self.filled_buffers;
+        if outlived > OUTLIVED_BUFFERS_MAX {
+            tracing::warn!(
+                buffers = outlived,
+                "a slow read has kept write buffers in memory; report this as a bug"
+            );
+        }
+        debug_assert!(
+            outlived <= OUTLIVED_BUFFERS_MAX || std::thread::panicking(),
+            "a snapshot was held for {outlived} write buffers; read in pages, or use `Store::freeze`"
+        );
+    }
 }
 
 impl LsmView {
@@ -210,6 +232,7 @@ impl LsmView {
         LsmView {
             db: Arc::clone(db),
             snapshot: db.snapshots.newest(),
+            filled_buffers: db.filled_buffers.load(Ordering::Relaxed),
         }
     }
 

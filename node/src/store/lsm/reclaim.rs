@@ -50,7 +50,7 @@ const UNLIMITED: f32 = 1e9;
 /// The pause while a background compaction of a family is running.
 const RECHECK_AFTER: Duration = Duration::from_millis(50);
 
-/// How long an erasure waits for open snapshots.
+/// How long an erasure waits for open snapshots, and for frozen views.
 const SNAPSHOTS_WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn is_compacting(tree: &AnyTree) -> bool {
@@ -69,9 +69,13 @@ impl Db {
 
     /// Removes all deleted and overwritten values from the files.
     pub(super) fn erase(&self) -> Result<(), StoreError> {
-        let close_snapshots = || match self.release_within(SNAPSHOTS_WAIT_MAX)? {
-            true => Ok(()),
-            false => Err(broken("a long read still holds deleted values".into())),
+        let close_snapshots = || {
+            let are_closed = self.await_frozen_views(SNAPSHOTS_WAIT_MAX)
+                && self.release_within(SNAPSHOTS_WAIT_MAX)?;
+            match are_closed {
+                true => Ok(()),
+                false => Err(broken("a long read still holds deleted values".into())),
+            }
         };
         // A compaction keeps every value that a snapshot can read, and a snapshot keeps the files that a compaction has replaced.
         close_snapshots()?;

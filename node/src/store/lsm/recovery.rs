@@ -243,6 +243,8 @@ impl Db {
             work: Mutex::new(work),
             releasing: Mutex::default(),
             work_changed: Default::default(),
+            frozen_views: Mutex::default(),
+            filled_buffers: 0.into(),
             droppable: trees.droppable,
             failure: Default::default(),
             is_suspect: false.into(),

@@ -1,6 +1,7 @@
 //! Helpers for the tests of the engine.
 
 mod expiry;
+mod frozen;
 mod recovery;
 mod trees;
 

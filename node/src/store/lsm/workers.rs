@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -48,8 +49,8 @@ pub(super) struct Work {
     flushes: VecDeque<Flush>,
     /// Whether each compaction thread should look for work.
     is_due: [bool; COMPACTORS.len()],
-    /// The write buffers that were replaced. They are freed from here, because a tree would free them while it blocks all reads.
-    memtables: Vec<Arc<Memtable>>,
+    /// The write buffers that were replaced, oldest first. They are freed from here, because a tree would free them while it blocks all reads.
+    memtables: Vec<(Family, Arc<Memtable>)>,
     /// The segments to delete, each with the sequence number of the first snapshot that does not need it.
     expired: Vec<(SeqNo, u32)>,
 }
@@ -57,13 +58,28 @@ pub(super) struct Work {
 impl Work {
     /// The size of the replaced write buffers that are still in memory.
     pub(super) fn replaced_bytes(&self) -> u64 {
-        self.memtables.iter().map(|it| it.size()).sum()
+        self.memtables.iter().map(|it| it.1.size()).sum()
+    }
+
+    /// The replaced write buffers of a family that are still in memory, newest first.
+    pub(super) fn replaced(&self, family: Family) -> impl Iterator<Item = &Arc<Memtable>> {
+        let newest_first = self.memtables.iter().rev();
+        newest_first
+            .filter(move |it| it.0 == family)
+            .map(|it| &it.1)
+    }
+
+    /// Whether all replaced write buffers are in tables.
+    pub(super) fn is_flushed(&self) -> bool {
+        self.flushes.is_empty()
     }
 
     /// Replaces the write buffers, and queues their flush.
     pub(super) fn queue(&mut self, trees: &[AnyTree; FAMILIES], flush: Flush) {
-        self.memtables
-            .extend(trees.iter().filter_map(AnyTree::rotate_memtable));
+        for (family, tree) in Family::ALL.into_iter().zip(trees) {
+            self.memtables
+                .extend(tree.rotate_memtable().map(|it| (family, it)));
+        }
         self.flushes.push_back(flush);
     }
 }
@@ -153,6 +169,7 @@ impl Db {
         let mut journal = lock(&self.journal);
         if is_full(&journal) {
             self.rotate(&mut journal)?;
+            self.filled_buffers.fetch_add(1, Ordering::Relaxed);
         }
         Ok(journal)
     }
@@ -316,7 +333,7 @@ impl Db {
         let mut work = lock(&self.work);
         let memtables: Vec<_> = work
             .memtables
-            .extract_if(.., |it| Arc::strong_count(it) == 1)
+            .extract_if(.., |it| Arc::strong_count(&it.1) == 1)
             .collect();
         // Delete under the lock, so that a concurrent erasure does not end before the file is gone.
         while let Some(index) = work.expired.iter().position(|it| it.0 <= oldest) {

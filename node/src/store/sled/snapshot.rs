@@ -12,7 +12,7 @@ use hansa_consistency::port::{Family, Write};
 
 use super::descending::{Descending, Item};
 use super::{SledState, failure, item_key};
-use crate::store::raw::{RawView, Visit, guarded};
+use crate::store::raw::{FROZEN_FAMILIES, RawView, ShardRange, Visit, guarded};
 use crate::store::{Engine, StoreError};
 
 /// The most pairs that a scan reads while it holds the lock that blocks batches, so that it does not delay a batch for long.
@@ -26,11 +26,27 @@ type OldValues = BTreeMap<Bytes, Option<Bytes>>;
 
 /// The old values that one snapshot has saved, by family.
 #[derive(Default)]
-pub(super) struct Overwritten([Mutex<OldValues>; Family::ALL.len()]);
+pub(super) struct Overwritten {
+    values: [Mutex<OldValues>; Family::ALL.len()],
+    /// The shards of a frozen view, which saves no other values.
+    only: Option<ShardRange>,
+}
 
 impl Overwritten {
+    pub(super) fn of_shards(shards: ShardRange) -> Overwritten {
+        Overwritten {
+            only: Some(shards),
+            ..Overwritten::default()
+        }
+    }
+
+    fn is_needed(&self, write: &Write) -> bool {
+        let shards = self.only.as_ref();
+        shards.is_none_or(|it| FROZEN_FAMILIES.contains(&write.family) && it.contains(&write.key))
+    }
+
     fn of(&self, family: Family) -> MutexGuard<'_, OldValues> {
-        let old = self.0[family as usize].lock();
+        let old = self.values[family as usize].lock();
         old.unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -40,7 +56,7 @@ impl Overwritten {
         writes: &[Write],
         current: impl Fn(Family, &[u8]) -> Result<Option<Bytes>, StoreError>,
     ) -> Result<(), StoreError> {
-        for write in writes {
+        for write in writes.iter().filter(|it| self.is_needed(it)) {
             if let Entry::Vacant(entry) = self.of(write.family).entry(write.key.clone()) {
                 entry.insert(current(write.family, &write.key)?);
             }
