@@ -112,6 +112,7 @@ mod tips;
 mod turns;
 mod wanted;
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::JoinHandle;
@@ -677,17 +678,28 @@ impl DriverHandle {
     /// # Errors
     /// As for [`Self::read_snapshot`].
     pub(crate) async fn shard_digest(&self, shard: ShardId) -> Result<u128, Refusal> {
-        self.read_snapshot(move |reader| digest(reader, shard))
+        let freeze = move |store: &dyn Store| store.freeze(&(shard..=shard));
+        self.read_view(freeze, move |reader| digest(reader, shard))
             .await
     }
 
-    /// Runs `read` on a separate thread, with a snapshot taken during the call. Dropping the future stops a scan after the current record.
+    /// Runs `read` on a separate thread, with a snapshot taken during the call. `read` must not read more than a page of bounded size.
+    /// Dropping the future stops a scan after the current record.
     ///
     /// # Errors
     /// [`Reason::Damaged`] if a record is damaged, [`Reason::StoreFailed`] if the store cannot be read for another reason, and
     /// [`Reason::ShuttingDown`] if the driver has ended.
     async fn read_snapshot<T: Send + 'static>(
         &self,
+        read: impl FnOnce(&dyn Reader) -> Result<T, Damaged> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        self.read_view(|store| store.snapshot(), read).await
+    }
+
+    /// Like [`Self::read_snapshot`], with the view that `open` returns.
+    async fn read_view<T: Send + 'static>(
+        &self,
+        open: impl FnOnce(&dyn Store) -> Result<Box<dyn View>, StoreError> + Send + 'static,
         read: impl FnOnce(&dyn Reader) -> Result<T, Damaged> + Send + 'static,
     ) -> Result<T, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
@@ -698,7 +710,7 @@ impl DriverHandle {
         };
         let read = move || {
             let failed = refusal(Reason::StoreFailed);
-            let view = store.snapshot().map_err(|error| failed(&error))?;
+            let view = open(&*store).map_err(|error| failed(&error))?;
             let nothing = Pending::default();
             let overlay = Overlay::new(&*view, &nothing);
             let reader = &overlay;
@@ -717,22 +729,38 @@ impl DriverHandle {
         result
     }
 
-    /// Takes a snapshot of the store for long reads. Run such reads on separate threads, and stop them when their caller stops
-    /// waiting. All data in the snapshot is durable, so a crash cannot undo it. While the node writes, this call takes about
+    /// Takes a snapshot of the store, to read one page of bounded size on a separate thread. Longer reads need
+    /// [`Self::freeze_durably`]. All data in the snapshot is durable, so a crash cannot undo it. While the node writes, this call takes about
     /// [`SEQUENCE_SYNC_INTERVAL`](crate::limits::SEQUENCE_SYNC_INTERVAL).
     ///
     /// # Errors
     /// [`Reason::StoreFailed`] if the store cannot be read or the disk does not respond, and [`Reason::ShuttingDown`] if the driver
     /// has ended.
     pub(crate) async fn durable_view(&self) -> Result<Box<dyn View>, Refusal> {
+        self.open_durably(|store| store.snapshot()).await
+    }
+
+    /// Like [`Self::durable_view`], but returns a frozen view of some shards (`Store::freeze`), which may be held for a long time.
+    pub(crate) async fn freeze_durably(
+        &self,
+        shards: RangeInclusive<ShardId>,
+    ) -> Result<Box<dyn View>, Refusal> {
+        self.open_durably(move |store| store.freeze(&shards)).await
+    }
+
+    async fn open_durably(
+        &self,
+        open: impl FnOnce(&dyn Store) -> Result<Box<dyn View>, StoreError> + Send + 'static,
+    ) -> Result<Box<dyn View>, Refusal> {
         let store = self.store.upgrade().ok_or_else(|| stopping(Applied::No))?;
         let failed = |error: &dyn fmt::Display| {
             let message = format!("{error}; try another node");
             Refusal::not_applied(Reason::StoreFailed, message)
         };
         let read = move || {
-            let view = store.snapshot()?;
-            let sequence = view.get(Family::Meta, layout::SEQUENCE)?;
+            let view = open(&*store)?;
+            // This sequence is read later, so it covers every batch in the view.
+            let sequence = store.get(Family::Meta, layout::SEQUENCE)?;
             Ok::<_, StoreError>((view, sequence))
         };
         let read = tokio::task::spawn_blocking(read).await;

@@ -13,11 +13,12 @@ mod waiters;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
 use hansa_consistency::changes::{CachedPages, ChangesError, Cursor, Ends, Filter, Page, Tail};
+use hansa_consistency::key::ShardId;
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Reason, Refusal};
@@ -138,6 +139,14 @@ impl Feeds {
     }
 }
 
+/// Runs a read of the store on a separate thread.
+async fn blocking<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Refusal> {
+    let read = tokio::task::spawn_blocking(read).await;
+    read.map_err(|it| Refusal::not_applied(Reason::StoreFailed, it.to_string()))
+}
+
 /// The error for a feed that cannot report expirations.
 fn refusal(error: &ChangesError) -> Refusal {
     match error {
@@ -156,7 +165,7 @@ impl Feed {
     /// Returns the newest tip, and the cached pages after a cursor if the cursor can use the cache.
     pub(crate) fn look(&self, cursor: Option<&Cursor>) -> (NewestTip, Option<CachedPages>) {
         let state = lock(&self.state);
-        let tip = state.tail.tip().cloned().map(Ok);
+        let tip = state.tail.tip().filter(|it| it.has_logs).cloned().map(Ok);
         let cached = cursor.and_then(|it| state.tail.cached(it, PAGE_BYTES_MAX / 2));
         (tip.or_else(|| state.refusal.clone().map(Err)), cached)
     }
@@ -220,14 +229,11 @@ impl Feed {
             self.add(&tip, page);
             return Ok(());
         }
-        let (feed, waits) = (Arc::clone(self), Arc::new(()));
-        let by = Arc::downgrade(&waits);
-        let read = move || match feed.read_to(&tip) {
+        let (feed, next) = (Arc::clone(self), Arc::clone(&tip));
+        match blocking(move || feed.read_to(&next)).await? {
             Ok(true) => Ok(()),
-            Ok(false) | Err(_) => feed.begin_at(tip, by).map_err(|it| refusal(&it)),
-        };
-        let read = tokio::task::spawn_blocking(read).await;
-        read.map_err(|it| Refusal::not_applied(Reason::StoreFailed, it.to_string()))?
+            Ok(false) | Err(_) => self.begin_at(tip, driver).await,
+        }
     }
 
     /// Adds all changes up to a tip. Returns `false` if the cached pages cannot be continued.
@@ -251,9 +257,17 @@ impl Feed {
         Ok(false)
     }
 
-    fn begin_at(&self, tip: Arc<Tip>, by: Weak<()>) -> Result<(), ChangesError> {
+    async fn begin_at(&self, mut tip: Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {
         if let Some(ends) = &self.ends {
-            let found = tip.find_ends(by)?;
+            // The search reads all rows, so neither this tip nor the previous tip may keep its snapshot. Calls wait for the next tip.
+            self.restart(None);
+            let shards = ShardId::all_of(tip.resolved.keyspace);
+            let rows = driver.freeze_durably(shards).await?;
+            tip = tip.with_rows(rows);
+            let (frozen, waits) = (Arc::clone(&tip), Arc::new(()));
+            let by = Arc::downgrade(&waits);
+            let found = blocking(move || frozen.find_ends(by)).await?;
+            let found = found.map_err(|it| refusal(&it))?;
             *ends.write().unwrap_or_else(PoisonError::into_inner) = found;
         }
         self.restart(Some(Ok(tip)));

@@ -114,8 +114,12 @@ pub const DIGEST_WITHIN: Duration = Duration::from_secs(300);
 pub const BACKUP_CALLS_MAX: usize = 4;
 
 /// How long a backup's read of a shard waits for the client to take the next page before it is aborted. The limit is needed because,
-/// until the last page is sent, the store must keep the old versions of overwritten records.
+/// until the last page is sent, the store must keep the files that held the shard when the read began.
 pub const BACKUP_PAGE_WITHIN: Duration = Duration::from_secs(60);
+
+/// The bytes of keys and records that a sweep examines in one snapshot, even if it finds nothing. The engine keeps later writes in memory
+/// until the snapshot is closed.
+pub(crate) const SWEEP_BYTES_MAX: usize = 8 << 20;
 
 /// Streams open on one client connection at once, unary calls included.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;

@@ -47,6 +47,8 @@ pub(crate) struct Tip {
     /// When the timestamps were taken, on the monotonic clock.
     at: Duration,
     view: Arc<dyn View>,
+    /// Whether `view` is a snapshot. Otherwise it has only rows, and no changes can be read from it.
+    pub(crate) has_logs: bool,
     /// The approximate size limit of a page, in bytes.
     room: usize,
 }
@@ -93,7 +95,18 @@ impl Tip {
             resolved,
             at,
             view,
+            has_logs: self.has_logs,
             room,
+        })
+    }
+
+    /// Returns a copy of this tip with a later, frozen view of the keyspace's rows instead of the snapshot, for [`Tip::find_ends`].
+    pub(crate) fn with_rows(&self, rows: Box<dyn View>) -> Arc<Tip> {
+        Arc::new(Tip {
+            resolved: self.resolved.clone(),
+            view: Arc::from(rows),
+            has_logs: false,
+            ..*self
         })
     }
 
@@ -145,6 +158,7 @@ impl PendingTip {
                 resolved,
                 at,
                 view,
+                has_logs: true,
                 room,
             }))
         });

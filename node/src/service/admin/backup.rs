@@ -265,7 +265,8 @@ impl Edge {
         let began = crate::service::now(&self.driver);
         let staleness = self.staleness_of(shard).await?;
         let expiry = Expiry::new(began, staleness);
-        let view = self.driver.durable_view().await.map_err(refused)?;
+        let view = self.driver.freeze_durably(shard..=shard).await;
+        let view = view.map_err(refused)?;
         let (pages, taken) = mpsc::channel(1);
         let edge = Arc::clone(self);
         let runtime = Handle::current();

@@ -345,27 +345,31 @@ impl Edge {
         row: &Row,
     ) -> Result<(Page, Arc<Tip>), Failure> {
         (wanted.start, wanted.waits_until) = (Start::Now, Instant::now());
-        let (mut page, mut tip) = self.next_page(feed, wanted).await?;
+        let (mut page, tip) = self.next_page(feed, wanted).await?;
+        // The strong read can wait for other regions, so it must not keep the tip's snapshot.
+        let resolved = tip.resolved.clone();
+        drop(tip);
         let deadline = self.after(wanted.deadline.saturating_duration_since(Instant::now()));
         let read = self.execute(plain(Command::Get(row.clone()), Level::Strong, 0, deadline));
         let read = read.await?;
-        let mut shown = RowChange::from_read(row, read.answer, &tip.resolved);
-        loop {
+        let mut shown = RowChange::from_read(row, read.answer, &resolved);
+        let tip = loop {
             let moved = feed.moved.notified();
             wanted.start = Start::Cursor(page.cursor);
-            (page, tip) = self.next_page(feed, wanted).await?;
+            let (next, tip) = self.next_page(feed, wanted).await?;
+            page = next;
             // Etags sort in the order of their versions.
             let newer = page.changes.drain(..).filter(|it| it.row == *row);
             shown = newer.chain(shown).max_by(|a, b| a.etag.cmp(&b.etag));
             if page.cursor.has_told(&read.context) {
-                break;
+                break tip;
             }
             if !page.more {
                 timeout_at(wanted.deadline, moved)
                     .await
                     .map_err(|_| late())?;
             }
-        }
+        };
         let shown = shown.filter(|it| it.kind == Kind::Put);
         page.changes.extend(shown.map(|it| RowChange {
             kind: Kind::Row,

@@ -17,6 +17,7 @@ use hansa_consistency::unstable::{Command, Request};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::limits::SWEEP_BYTES_MAX;
 use crate::service::Edge;
 use crate::store::View;
 
@@ -74,10 +75,11 @@ impl Edge {
     }
 }
 
-/// Removes keys from the ranges until it has found a batch of rows that have a value.
+/// Removes keys from the ranges until it has found a batch of rows that have a value, or has examined [`SWEEP_BYTES_MAX`].
 fn next_batch(view: &dyn View, ranges: &mut Vec<Range<Bytes>>) -> Result<Vec<Row>, Failure> {
-    let mut rows = Vec::new();
+    let (mut rows, mut examined) = (Vec::new(), 0);
     while rows.len() < BATCH_ROWS
+        && examined < SWEEP_BYTES_MAX
         && let Some(range) = ranges.pop()
     {
         let scanned = view.scan(
@@ -86,10 +88,11 @@ fn next_batch(view: &dyn View, ranges: &mut Vec<Range<Bytes>>) -> Result<Vec<Row
             Some(&range.end),
             &mut |key, stored| {
                 let key = Bytes::copy_from_slice(key);
-                if rows.len() == BATCH_ROWS {
+                if rows.len() == BATCH_ROWS || examined >= SWEEP_BYTES_MAX {
                     ranges.push(key..range.end.clone());
                     return ControlFlow::Break(());
                 }
+                examined += key.len() + stored.len();
                 if Record::from_record(&stored).is_ok_and(|it| it.state.is_found(Hlc::ZERO)) {
                     rows.extend(Row::from_bytes(key));
                 }

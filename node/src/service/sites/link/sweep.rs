@@ -15,6 +15,7 @@ use hansa_consistency::record::Record;
 use hansa_consistency::sites::may_differ;
 
 use crate::failure::Failure;
+use crate::limits::SWEEP_BYTES_MAX;
 use crate::service::Edge;
 use crate::service::sites::COUNTERS_MAX;
 use crate::store::View;
@@ -70,12 +71,13 @@ impl Sweep {
         let start = key_prefix(shard, &self.prefix);
         let (end, from) = (prefix_end(&start), self.from.take().unwrap_or(start));
         let from = from.max(shard.internal_rows_end());
-        let (mut rows, mut bytes, mut damage) = (Vec::new(), 0, None);
+        let (mut rows, mut bytes, mut examined, mut damage) = (Vec::new(), 0, 0, None);
         let scanned = view.scan(Family::Data, &from, end.as_deref(), &mut |key, stored| {
-            if rows.len() >= COUNTERS_MAX || bytes >= KEY_BYTES_MAX {
+            if rows.len() >= COUNTERS_MAX || bytes >= KEY_BYTES_MAX || examined >= SWEEP_BYTES_MAX {
                 self.from = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
+            examined += key.len() + stored.len();
             match Record::from_record(&stored) {
                 Ok(record) if self.may_differ(&record) => {
                     bytes += key.len();
