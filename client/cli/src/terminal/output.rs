@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::fmt::Display;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
@@ -15,7 +15,7 @@ use serde_json::{Map, Value as Json, json};
 use super::exit::Failure;
 use super::hint::{after_signal, next_step};
 use super::items::{failed_json, failed_line};
-use super::text::{Encoding, to_base64};
+use super::text::{Encoding, for_terminal, to_base64};
 
 /// The output options of every command that prints a result.
 #[derive(Args, Clone, Copy, Debug)]
@@ -130,7 +130,7 @@ impl Output {
         }
     }
 
-    /// Prints one value as raw bytes. On a terminal, also ends the line.
+    /// Prints one value with [`bytes`]. On a terminal, also ends the line.
     pub(crate) fn value(self, shown: &[u8]) -> Result<(), Failure> {
         bytes(shown)?;
         if io::stdout().is_terminal() && !shown.ends_with(b"\n") {
@@ -151,13 +151,13 @@ impl Output {
         if matches!(failure, Failure::Hangup) {
             return;
         }
+        if self.is_json() {
+            return note(failure_json(failure));
+        }
+        // The lock keeps the colored prefix and the escaped text together.
         let mut stderr = io::stderr().lock();
-        // If standard error fails, there is nowhere to report that.
-        let _ = if self.is_json() {
-            writeln!(stderr, "{}", failure_json(failure))
-        } else {
-            write!(stderr, "{}", failure_text(failure))
-        };
+        let _ = write!(stderr, "{} ", error_word());
+        note_lines(&failure_text(failure));
     }
 
     /// Like [`Output::explain`], for a list of rows. The `jsonl` format has no enclosing object that could hold the receipt, so the
@@ -170,7 +170,7 @@ impl Output {
     ) {
         if wanted && self.style == Style::Jsonl {
             let line = json!({"receipt": projected_receipt(of_all, projection)});
-            let _ = writeln!(io::stderr().lock(), "{line}");
+            note(line);
         }
         self.explain(wanted, of_all);
         self.explain_projection(wanted, projection);
@@ -179,7 +179,7 @@ impl Output {
     /// If `wanted` is set, prints the fields to which a reply was limited to standard error.
     pub(crate) fn explain_projection(self, wanted: bool, projection: Option<&[String]>) {
         if let Some(fields) = projection.filter(|_| wanted && !self.is_json()) {
-            let _ = writeln!(io::stderr(), "fields     {}", show_names(fields));
+            note(format_args!("fields     {}", show_names(fields)));
         }
     }
 
@@ -209,14 +209,30 @@ impl Output {
         if !wanted || self.is_json() {
             return;
         }
-        let text = explanation(receipt);
-        let _ = io::stderr().lock().write_all(text.as_bytes());
+        note_lines(&explanation(receipt));
     }
 }
 
 /// Prints a line to standard error, in every format. Unlike `eprintln!`, it does not panic if that stream is closed or full.
 pub(crate) fn note(line: impl Display) {
-    let _ = writeln!(io::stderr(), "{line}");
+    note_lines(&format!("{line}\n"));
+}
+
+/// Like [`note`], for text that has its own line breaks.
+pub(crate) fn note_lines(text: &str) {
+    let mut stderr = io::stderr().lock();
+    let is_terminal = stderr.is_terminal();
+    // If standard error fails, there is nowhere to report that.
+    let _ = write_safely(&mut stderr, is_terminal, text.as_bytes());
+}
+
+/// Writes bytes unchanged, except to a terminal, which must not execute the control sequences in users' keys, values and names.
+fn write_safely(stream: &mut impl Write, is_terminal: bool, bytes: &[u8]) -> io::Result<()> {
+    match is_terminal {
+        true => stream.write_all(for_terminal(bytes).as_bytes())?,
+        false => stream.write_all(bytes)?,
+    }
+    stream.flush()
 }
 
 fn aligned(arrangement: ContentArrangement, head: &[&str], rows: &[Vec<String>]) -> String {
@@ -389,7 +405,7 @@ fn next(failure: &Failure) -> Option<String> {
 }
 
 fn failure_text(failure: &Failure) -> String {
-    let mut text = format!("{} {failure}\n", error_word());
+    let mut text = format!("{failure}\n");
     if !matches!(failure, Failure::Local(_) | Failure::Node(_)) {
         text += &format!("applied: {}\n", failure.applied());
     }
@@ -567,10 +583,17 @@ pub(crate) fn show_value(encoding: Encoding, value: &Value) -> String {
     }
 }
 
-/// Writes bytes to standard output.
+/// Writes bytes to standard output. Control sequences are escaped if that is a terminal.
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes)?;
+    let is_terminal = stdout.is_terminal();
+    Ok(write_safely(&mut stdout, is_terminal, bytes)?)
+}
+
+/// Writes one of the program's own control sequences to standard output.
+pub(crate) fn control(sequence: &'static [u8]) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(sequence)?;
     stdout.flush()?;
     Ok(())
 }
@@ -583,6 +606,22 @@ mod tests {
 
     use super::*;
     use crate::terminal::exit::Stopped;
+
+    #[test]
+    fn control_sequences_are_escaped_on_a_terminal_and_kept_in_a_pipe() {
+        let written = |is_terminal, value: &[u8]| {
+            let mut stream = Vec::new();
+            write_safely(&mut stream, is_terminal, value).unwrap();
+            stream
+        };
+        let hostile = b"\x1b]0;title\x07\rover\xc2\x9b2J\x9b";
+        assert_eq!(written(false, hostile), hostile);
+        let escaped = br"\u001b]0;title\u0007\u000dover\u009b2J\x9b";
+        assert_eq!(written(true, hostile), escaped);
+
+        let ordinary = "{\r\n\t\"path\": \"C:\\\\\u{fc}\"\n}".as_bytes();
+        assert_eq!(written(true, ordinary), ordinary);
+    }
 
     #[test]
     fn the_hint_of_a_stopped_import_gives_the_remaining_lines() {

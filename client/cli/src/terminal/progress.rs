@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::text::for_terminal;
+
 /// The time between two redraws.
 pub(crate) const PERIOD: Duration = Duration::from_millis(250);
 
@@ -58,6 +60,7 @@ impl Drop for ProgressBar {
 
 /// Overwrites the terminal's current line.
 fn over(text: &str) {
+    let text = for_terminal(text.as_bytes());
     let mut stderr = io::stderr().lock();
     let _ = write!(stderr, "\r\x1b[K{text}").and_then(|()| stderr.flush());
 }

@@ -84,6 +84,30 @@ fn escape(bytes: &[u8]) -> String {
     shown
 }
 
+/// Escapes whatever could control a terminal or reverse the text direction, and the bytes that are not valid UTF-8. Line breaks and tabs are
+/// kept. Characters are escaped as in JSON, so that JSON text keeps its meaning. Text from `escape` is not changed.
+pub(crate) fn for_terminal(bytes: &[u8]) -> String {
+    let mut shown = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        let mut characters = chunk.valid().chars().peekable();
+        while let Some(character) = characters.next() {
+            let is_safe = match character {
+                '\n' | '\t' => true,
+                '\r' => characters.peek() == Some(&'\n'),
+                '\u{61c}' | '\u{200e}' | '\u{200f}' => false,
+                '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => false,
+                _ => !character.is_control(),
+            };
+            match is_safe {
+                true => shown.push(character),
+                false => shown += &format!("\\u{:04x}", u32::from(character)),
+            }
+        }
+        shown.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    shown
+}
+
 fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -156,6 +180,15 @@ mod tests {
             Encoding::Raw.show(&[0xff, b'a', 0xc3, 0xbc]),
             "\\xffa\u{fc}"
         );
+    }
+
+    #[test]
+    fn json_for_a_terminal_keeps_its_meaning() {
+        let value = serde_json::json!({"key": "\x1b\x7f\u{9b}\u{202e}\\\u{9b}"});
+        let shown = for_terminal(value.to_string().as_bytes());
+        assert_eq!(shown, r#"{"key":"\u001b\u007f\u009b\u202e\\\u009b"}"#);
+        let parsed: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(parsed, value);
     }
 
     /// Reverses `escape`.

@@ -27,7 +27,7 @@ use crate::connect::described::set_regions;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note_lines};
 use crate::terminal::text::about;
 
 /// The name of the new cluster's topology file, in the backup directory.
@@ -89,7 +89,7 @@ pub(crate) async fn run(output: Output, args: RecoverArgs) -> Result<Code, Failu
     // customer). Restoring them would require the lost regions or keys.
     keyspaces.retain(|it| !(it.is_protected() && loss.keyspaces.contains(&it.name)));
     // Standard output is reserved for the result.
-    let _ = io::stderr().write_all(loss.text().as_bytes());
+    note_lines(&loss.text());
     confirm(&cluster.id, args.confirm)?;
     wait_until_equal(&nodes).await?;
     let begun = begin(

@@ -5,7 +5,6 @@
 //! Each node logs the conflicts that it has observed, so the commands query all nodes and remove duplicates.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
@@ -17,7 +16,7 @@ use crate::connect::client_in;
 use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{CONFLICT, Code, Failure, code_after_printing};
-use crate::terminal::output::{Output, OutputOptions, Style, put_bytes, receipt};
+use crate::terminal::output::{Output, OutputOptions, Style, note, put_bytes, receipt};
 use crate::terminal::parse::ttl;
 use crate::terminal::text::{Encoding, about};
 
@@ -174,11 +173,10 @@ impl CollectedConflicts {
         conflicts.sort_by_key(|conflict| (conflict.found_ms, conflict.id));
         if !silent.is_empty() {
             let names = silent.join(", ");
-            let _ = writeln!(
-                io::stderr(),
+            note(format_args!(
                 "note: no response from {names}; conflicts recorded only there are not \
                      included"
-            );
+            ));
         }
         Ok(CollectedConflicts {
             conflicts,
@@ -258,7 +256,7 @@ async fn one(reach: &ConnectionOptions, id: u64) -> Result<Option<(Conflict, u64
     let found = all.conflicts.pop().map(|it| (it, all.now_ms));
     if found.is_none() {
         let why = "the ID is wrong, the conflict is no longer retained, or its value has expired";
-        let _ = writeln!(io::stderr(), "not found: {why}");
+        note(format_args!("not found: {why}"));
     }
     Ok(found)
 }

@@ -68,7 +68,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<Code, Failure> {
         let lines = lines(&before, &now);
         before = now;
         if io::stdout().is_terminal() && !output.is_json() && !args.once {
-            output::bytes(CLEAR)?;
+            output::control(CLEAR)?;
         }
         print(output, &lines, &before)?;
         if args.once {
