@@ -61,7 +61,7 @@ use self::recent::RecentDurations;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
 use self::sites::SiteMetrics;
 use self::streams::StreamMetrics;
-pub(crate) use self::streams::WAITS;
+use self::streams::WAITS;
 use self::transactions::TransactionMetrics;
 use self::verification::VerificationMetrics;
 

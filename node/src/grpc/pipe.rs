@@ -36,6 +36,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::service::kv::BatchCapacity;
 use crate::service::request::closing::CloseSignal;
+use crate::service::request::command::Command;
 use crate::service::request::parts::homes;
 use crate::service::request::serve::RequestContext;
 use crate::settings::Names;
@@ -51,10 +52,10 @@ struct InFlight {
 
 /// Whether a request may wait for changes.
 fn waits(request: &v1::PipeRequest) -> bool {
-    matches!(
-        request.body,
-        Some(RequestBody::Changes(_) | RequestBody::Pull(_))
-    )
+    request
+        .body
+        .as_ref()
+        .is_some_and(|it| Command::of(it).waits())
 }
 
 /// The reply stream of one Pipe, whose requests arrive on `S`.

@@ -23,10 +23,17 @@
 //! 11. `request/batch.rs`: the items of a batch write, which are also authorized one by one.
 //! 12. `request/outdated.rs`: unknown keyspaces on a node whose topology may be outdated.
 //! 13. `request/endpoint.rs`: the same steps for the DynamoDB endpoint.
+//! 14. `request/command.rs`, `request/description.rs`: the kind of a request, and its level, keyspaces and options.
+//! 15. `request/admission.rs`: the guard that counts a request and records its outcome, for all APIs.
+//! 16. `request/dispatch.rs`: the call of each command's handler.
 
+mod admission;
 mod batch;
 pub(crate) mod closing;
+pub(crate) mod command;
 mod current;
+mod description;
+mod dispatch;
 pub(crate) mod endpoint;
 pub(crate) mod gate;
 mod long;

@@ -11,6 +11,7 @@ use crate::failure::Failure;
 use crate::service::Edge;
 use crate::service::kv::batch_write::Visible;
 use crate::settings::Names;
+use crate::wire;
 
 impl Edge {
     /// Checks the grants, fields and residency of a write to the keyspace or part `id`.
@@ -22,7 +23,7 @@ impl Edge {
         level: Level,
         write: &mut RequestBody,
     ) -> Result<Visible, Failure> {
-        let (id, level) = (Some(id), level.name());
+        let (id, level) = (Some(id), wire::reached(level, None));
         each_need(names, id, write, level, &[], Vec::new, |need| {
             self.permit(principal, need)
         })?;

@@ -5,8 +5,8 @@
 //! returns anything else, a strong read follows.
 //!
 //! The reads need no authorization of their own: a compare-and-set already requires the permission to get its row, and has passed the
-//! check of the keyspace's allowed regions. The reads take the same path as a client's get, so the value has the form that a get would
-//! return, for example after decryption.
+//! check of the keyspace's allowed regions. The value has the form that a get would return, for example after
+//! decryption.
 
 use std::time::{Duration, Instant};
 
@@ -32,7 +32,7 @@ impl Edge {
         id: Option<KeyspaceId>,
         request: v1::CompareAndSetRequest,
         within: TransportTimeout,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<v1::CompareAndSetReply, Failure> {
         let began = Instant::now();
         let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);
         let get = v1::GetRequest {
@@ -42,8 +42,7 @@ impl Edge {
             field: request.field.clone(),
             ..v1::GetRequest::default()
         };
-        let body = RequestBody::CompareAndSet(request);
-        let mut failure = match self.call_in(id, body, within, self.batch_capacity()).await {
+        let mut failure = match self.compare_and_set(request, within).await {
             Err(failure) if failure.has_reason(Reason::ConditionFailed) => failure,
             other => return other,
         };
@@ -76,12 +75,11 @@ impl Edge {
                 session_token: Bytes::copy_from_slice(&failure.session_token),
                 ..v1::RequestOptions::default()
             };
-            let body = RequestBody::Get(v1::GetRequest {
+            let request = v1::GetRequest {
                 options: Some(options),
                 ..get.clone()
-            });
-            let read = self.call_in(id, body, Some(time), self.batch_capacity());
-            if let Ok(Reply::Get(reply)) = read.await
+            };
+            if let Some(reply) = self.get_decrypted(id, request, time).await
                 && (level == v1::Level::Strong
                     || is_current(holds, &failure.etag, &reply.etag, Rules::default()))
             {
@@ -89,6 +87,25 @@ impl Edge {
             }
         }
         None
+    }
+
+    async fn get_decrypted(
+        &self,
+        id: Option<KeyspaceId>,
+        request: v1::GetRequest,
+        time: Duration,
+    ) -> Option<v1::GetReply> {
+        let mut reply = Reply::Get(self.get(request.clone(), Some(time)).await.ok()?);
+        if let Some(id) = id.filter(|id| self.encrypts(*id)) {
+            let (body, deadline) = (RequestBody::Get(request), self.after(time));
+            Box::pin(self.decrypt_reply(id, &body, &mut reply, deadline))
+                .await
+                .ok()?;
+        }
+        match reply {
+            Reply::Get(reply) => Some(reply),
+            _ => None,
+        }
     }
 }
 

@@ -12,8 +12,6 @@ mod operations;
 mod tables;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use axum::http::{Extensions, HeaderMap};
 use bytes::Bytes;
@@ -21,13 +19,13 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_proto::v1;
-use tokio::time::timeout;
 
 pub use self::internal::{InternalPage, InternalRow, InternalValue, MERGED_ROW_PREFIX};
 pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
 pub use self::tables::Tables;
-use super::needs::levels;
-pub use super::serve::word as level_name;
+use super::admission::Admission;
+pub use super::description::level_name;
+use super::needs::grant_level;
 use crate::access::fields::Fields;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
@@ -73,44 +71,21 @@ pub struct KeyspaceFacts {
 }
 
 /// An admitted item of a request. Dropping it records its outcome, which is `abandoned` unless [`Admitted::end`] was called.
-pub struct Admitted {
-    edge: Arc<Edge>,
-    principal: Principal,
-    keyspace: KeyspaceId,
-    subject: AuditSubject,
-    command: &'static str,
-    level: &'static str,
-    outcome: &'static str,
-    began: Instant,
-}
+pub struct Admitted(Admission<Arc<Edge>, Principal>);
 
 impl Admitted {
     /// Records the outcome: `ok`, or the reason of an error.
-    pub fn end(mut self, outcome: &'static str) {
-        self.outcome = outcome;
+    pub fn end(self, outcome: &'static str) {
+        self.0.end(outcome);
     }
 }
 
-impl Drop for Admitted {
-    fn drop(&mut self) {
-        let edge = &self.edge;
-        edge.requests.serving.fetch_sub(1, Ordering::SeqCst);
-        edge.count_with(
-            &self.principal,
-            self.command,
-            Some(self.keyspace),
-            Some(&self.subject),
-            self.outcome,
-        );
-        if self.outcome != "abandoned" {
-            edge.metrics.operation(
-                Some(self.keyspace),
-                (self.command, self.level),
-                self.outcome,
-                self.began.elapsed(),
-            );
-        }
-    }
+/// Whether the node has a quorum and trusts its clock. The core's clock stands still until the peers have confirmed the time.
+fn has_met_peers(driver: &DriverHandle) -> bool {
+    let status = driver.status();
+    status.strong_available
+        && (status.peers.is_empty()
+            || driver.now().wall_ms <= status.hlc.ms() + MEET_WITHIN.as_millis() as u64)
 }
 
 impl LocalNode {
@@ -199,18 +174,6 @@ impl LocalNode {
             .map_err(|it| self.0.confirm_unknown_keyspace(names, it))
     }
 
-    /// Waits until the node has a quorum and trusts its clock. The core's clock stands still until the peers have confirmed the time.
-    async fn await_peers(&self) {
-        let mut driver = self.0.driver.clone();
-        let is_ready = |driver: &DriverHandle| {
-            let status = driver.status();
-            status.strong_available
-                && (status.peers.is_empty()
-                    || driver.now().wall_ms <= status.hlc.ms() + MEET_WITHIN.as_millis() as u64)
-        };
-        while !is_ready(&driver) && driver.next_status().await {}
-    }
-
     /// Identifies the client of an HTTP request that names the access key `key_id`. If the cluster has access rules, `verify` gets that
     /// key's secret, and must check the request's signature. Otherwise the connection alone identifies the client.
     pub async fn identify<E: From<Failure>>(
@@ -241,10 +204,7 @@ impl LocalNode {
         verify: impl FnOnce(&str) -> Result<(), E>,
     ) -> Result<Option<Client>, E> {
         let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
-        if let Some(left) = MEET_WITHIN.checked_sub(edge.started.elapsed()) {
-            // After a timeout, serve the request anyway. It may not need the peers.
-            let _ = Box::pin(timeout(left, self.await_peers())).await;
-        }
+        edge.wait_after_startup(MEET_WITHIN, has_met_peers).await;
         let unsigned = edge.identify(&connection).await;
         if !edge.has_rules() {
             let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));
@@ -291,28 +251,25 @@ impl LocalNode {
             .keyspace_id(&names, keyspace)
             .inspect_err(|it| self.audit(client, command, None, &subject, it.reason))?;
         let level = match level {
-            v1::Level::Strong if names.topology().is_regional(id) => "regional",
-            other => level_name(other),
+            v1::Level::Strong if names.topology().is_regional(id) => v1::Level::Regional,
+            other => other,
         };
-        // As in `serve.rs`, count the request before checking whether the node is drained.
-        edge.requests.serving.fetch_add(1, Ordering::SeqCst);
-        let mut admitted = Admitted {
-            edge: Arc::clone(edge),
-            principal: principal.clone(),
-            keyspace: id,
-            subject,
+        let mut admission = Admission::begin(
+            Arc::clone(edge),
+            principal.clone(),
             command,
+            Some(id),
             level,
-            outcome: "abandoned",
-            began: Instant::now(),
-        };
+        );
+        admission.subject = Some(subject);
         let check = || -> Result<(), Failure> {
-            self.check_serving()?;
+            admission.check_open(None)?;
+            edge.check_joined()?;
             for verb in verbs {
                 let need = Need {
                     verb: *verb,
                     rows: Some((id, key)),
-                    level: levels(level, &[]).next().flatten(),
+                    level: grant_level(level),
                 };
                 edge.permit(principal, need)?;
                 if principal.has_field_grants()
@@ -327,8 +284,11 @@ impl LocalNode {
             }
             Ok(principal.spend(edge.driver.monotonic())?)
         };
-        check().inspect_err(|it| admitted.outcome = it.reason)?;
-        Ok(admitted)
+        if let Err(failure) = check() {
+            admission.end(failure.reason);
+            return Err(failure);
+        }
+        Ok(Admitted(admission))
     }
 
     /// Whether the client has any permission for data or tables under this key prefix, and so may see their definition.

@@ -28,23 +28,23 @@ impl Edge {
         let (names, prefix) = (self.names(), || consumer_prefix.to_vec());
         each_need(
             &names,
-            call.keyspace,
+            call.request.keyspace,
             body,
-            call.level,
+            call.request.level,
             &[],
             prefix,
             |need| self.permit(&principal, need),
         )?;
-        if !Projection::is_needed(&principal, call.options) {
+        if !Projection::is_needed(&principal, call.request.options.as_ref()) {
             return Ok(());
         }
         project(&Projection::new(
             &principal,
             &names,
-            call.keyspace,
+            call.request.keyspace,
             call.index,
-            call.level,
-            call.options,
+            call.request.level,
+            call.request.options.as_ref(),
             body,
         )?)
     }
@@ -55,16 +55,9 @@ impl Edge {
         call: &Call<'_>,
         body: RequestBody,
     ) -> Result<Reply, Failure> {
-        let within = call.context.within;
-        let mut reply = match body.clone() {
-            RequestBody::Overlap(it) => {
-                Reply::Overlap(self.overlap(call.principal, it, within).await?)
-            }
-            request => {
-                self.call_in(call.keyspace, request, within, self.batch_capacity())
-                    .await?
-            }
-        };
+        let mut reply = self
+            .call_handler(call, body.clone(), call.context.within, None)
+            .await?;
         self.authorize_again(call, &body, b"", |it| self.project(it, &body, &mut reply))
             .await?;
         Ok(reply)
@@ -77,7 +70,7 @@ impl Edge {
         call: &Call<'_>,
         request: v1::PullRequest,
     ) -> Result<Reply, Failure> {
-        let deadline_ms = call.options.map_or(0, |it| it.deadline_ms);
+        let deadline_ms = call.request.options.as_ref().map_or(0, |it| it.deadline_ms);
         let budget = wire::budget(deadline_ms, call.context.within)?;
         let (began, deadline) = (Instant::now(), self.after(budget));
         let body = RequestBody::Pull(request.clone());
@@ -89,7 +82,7 @@ impl Edge {
             let prefixes = call.scannable(&self.names());
             // Authorize with the definition that the pull has read, because the consumer may have been replaced since.
             let (mut page, spec) = Box::pin(self.pull(next, &prefixes, within)).await?;
-            if let Some(id) = call.keyspace.filter(|id| self.encrypts(*id)) {
+            if let Some(id) = call.request.keyspace.filter(|id| self.encrypts(*id)) {
                 Box::pin(self.decrypt_pull(id, &request, &mut page, deadline)).await?;
             }
             let had_deliveries = !page.deliveries.is_empty();

@@ -17,7 +17,7 @@ use crate::limits::{BATCH_KEYS_MAX, WISHES_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::settings::Names;
 
-/// Calls `each` for every need of a request, and at least once. `level` is the name of the requested level. `wishes` are the request's
+/// Calls `each` for every need of a request, and at least once. `wishes` are the request's
 /// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
 /// because a request with that many is rejected anyway. `unnamed_keys` supplies the keys of a pull, an acknowledgment or an index
 /// query, which do not name them.
@@ -25,7 +25,7 @@ pub(super) fn each_need(
     names: &Names,
     id: Option<KeyspaceId>,
     body: &RequestBody,
-    level: &str,
+    level: v1::Level,
     wishes: &[v1::Wish],
     unnamed_keys: impl FnOnce() -> Vec<u8>,
     mut each: impl FnMut(Need<'_>) -> Result<(), Failure>,
@@ -99,15 +99,22 @@ pub(super) fn item_verbs(item: &v1::TransactItem) -> impl Iterator<Item = Verb> 
     reads.then_some(Verb::Get).into_iter().chain(write)
 }
 
+/// The level that a grant must cover. It is `None` if the request has ranked preferences, whose levels are checked separately, or is
+/// rejected later.
+pub(super) fn grant_level(level: v1::Level) -> Option<GrantLevel> {
+    match level {
+        v1::Level::Eventual | v1::Level::Bounded | v1::Level::Stable => Some(GrantLevel::Eventual),
+        v1::Level::Session => Some(GrantLevel::Session),
+        v1::Level::Strong | v1::Level::Regional => Some(GrantLevel::Strong),
+        v1::Level::Sla | v1::Level::Unspecified => None,
+    }
+}
+
 /// The levels at which a request needs its permissions. There is at least one item.
-pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = Option<GrantLevel>> {
-    let level = match level {
-        "eventual" | "bounded" | "stable" => Some(GrantLevel::Eventual),
-        "session" => Some(GrantLevel::Session),
-        "strong" | "regional" => Some(GrantLevel::Strong),
-        // The request either has ranked preferences, whose levels are checked separately, or is rejected later.
-        _ => None,
-    };
+pub(super) fn levels(
+    level: v1::Level,
+    wishes: &[v1::Wish],
+) -> impl Iterator<Item = Option<GrantLevel>> {
     let all = [
         GrantLevel::Eventual,
         GrantLevel::Session,
@@ -117,9 +124,9 @@ pub(super) fn levels(level: &str, wishes: &[v1::Wish]) -> impl Iterator<Item = O
         wishes
             .iter()
             .take(WISHES_MAX)
-            .any(|it| level_of(it) == *level)
+            .any(|it| grant_level(it.level()).unwrap_or(GrantLevel::Eventual) == *level)
     });
-    std::iter::once(level).chain(wished.map(Some))
+    std::iter::once(grant_level(level)).chain(wished.map(Some))
 }
 
 /// Calls `needs` with each permission that a request requires, and the partition key or key prefix that it applies to.
@@ -204,18 +211,6 @@ fn each_verb<E>(
     }
 }
 
-fn level_of(wish: &v1::Wish) -> GrantLevel {
-    match wish.level() {
-        v1::Level::Strong | v1::Level::Regional => GrantLevel::Strong,
-        v1::Level::Session => GrantLevel::Session,
-        v1::Level::Eventual
-        | v1::Level::Bounded
-        | v1::Level::Sla
-        | v1::Level::Stable
-        | v1::Level::Unspecified => GrantLevel::Eventual,
-    }
-}
-
 fn verb_of_item(item: &v1::BatchWriteItem) -> Verb {
     use v1::batch_write_item::Change::{Add, Delete, Increment, Put, Remove, Turn};
     match item.change {
@@ -272,7 +267,7 @@ mod tests {
                 &crate::residency::tests::names(),
                 Some(KeyspaceId(0)),
                 &batch,
-                "eventual",
+                v1::Level::Eventual,
                 &[],
                 Vec::new,
                 refuse,

@@ -133,13 +133,13 @@ impl<'a> Projection<'a> {
         principal.has_field_grants() || options.is_some_and(|it| !it.fields.is_empty())
     }
 
-    /// Validates `RequestOptions.fields`. `level` is the name of the requested level.
+    /// Validates `RequestOptions.fields`.
     pub(super) fn new(
         principal: &'a Principal,
         names: &'a Names,
         keyspace: Option<KeyspaceId>,
         index: Option<&'a QueriedIndex>,
-        level: &str,
+        level: v1::Level,
         options: Option<&'a v1::RequestOptions>,
         body: &RequestBody,
     ) -> Result<Projection<'a>, Failure> {

@@ -5,24 +5,22 @@ use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
+use super::command::ImplicitLevel;
+use super::description::Description;
 use crate::failure::Failure;
 use crate::settings::Names;
 
-/// Rejects a request for one of the two levels in a keyspace that offers the other. `level` names the request's level or its default.
+/// Rejects a request for one of the two levels in a keyspace that offers the other.
 pub(super) fn check_level(
     names: &Names,
     keyspace: KeyspaceId,
+    request: &Description,
     body: &Body,
-    level: &str,
-    options: Option<&v1::RequestOptions>,
 ) -> Result<(), Failure> {
-    // A change stream has levels of its own. For the other requests, the level is that of a definition in the system keyspace.
-    if matches!(
-        body,
-        Body::Indexes(_) | Body::Consumers(_) | Body::Pull(_) | Body::Ack(_) | Body::Changes(_)
-    ) {
+    if request.command.implicit_level() == ImplicitLevel::Unrelated {
         return Ok(());
     }
+    let (level, options) = (request.level, request.options.as_ref());
     let prefers = |level| options.is_some_and(|it| it.wishes.iter().any(|it| it.level() == level));
     let has_strong_items = || {
         options.is_none_or(|it| it.level() == v1::Level::Unspecified)
@@ -30,12 +28,14 @@ pub(super) fn check_level(
     };
     let name = || names.keyspace_name(keyspace);
     let message = match names.topology().is_regional(keyspace) {
-        true if level == "strong" || prefers(v1::Level::Strong) || has_strong_items() => format!(
-            "keyspace `{}` has regional quorums, so it offers neither level strong nor locks; request level regional, which is \
+        true if level == v1::Level::Strong || prefers(v1::Level::Strong) || has_strong_items() => {
+            format!(
+                "keyspace `{}` has regional quorums, so it offers neither level strong nor locks; request level regional, which is \
              linearizable only within one region, or use another keyspace",
-            name()
-        ),
-        false if level == "regional" || prefers(v1::Level::Regional) => format!(
+                name()
+            )
+        }
+        false if level == v1::Level::Regional || prefers(v1::Level::Regional) => format!(
             "keyspace `{}` does not offer level regional; request level strong, or use a keyspace that was created with \
              `quorum = \"region\"`",
             name()

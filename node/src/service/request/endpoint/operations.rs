@@ -20,9 +20,10 @@ use super::{Client, InternalRow, LocalNode};
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::residency::permits;
-
+use crate::service::request::command::Command;
+use crate::service::request::description::keyspace_of;
 use crate::service::request::regional::name_level;
-use crate::service::request::serve::{about, header_of};
+use crate::service::request::serve::header_of;
 
 /// An endpoint stores items in a larger form than that in which it limits them.
 const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
@@ -135,7 +136,7 @@ impl LocalNode {
         self.0.writes_format_5()
     }
 
-    /// Runs a read, a write, a scan or an index query in a keyspace without parts. The request waits in the queue of `client`.
+    /// Runs a get, put, delete, compare-and-set, scan or index query in a keyspace without parts. The request waits in the queue of `client`.
     /// Level `strong` means `regional` in a regional keyspace, and the reply names the level served.
     pub fn call(
         &self,
@@ -143,25 +144,32 @@ impl LocalNode {
         body: Body,
     ) -> BoxFuture<'_, Result<Reply, Failure>> {
         let served = async move {
-            let (edge, id) = (&self.0, self.local_keyspace(about(&body).1)?);
+            let (edge, id) = (&self.0, self.local_keyspace(keyspace_of(&body))?);
+            if edge.encrypts(id) {
+                let message = "tables cannot use a keyspace that is encrypted by data subject; use another keyspace";
+                return Err(Failure::wrong_type("keyspace", message));
+            }
             let mut reply = match body {
-                Body::CompareAndSet(request) => {
-                    edge.compare_and_set_or_read(Some(id), request, None)
+                Body::Get(it) => Reply::Get(edge.get(it, None).await?),
+                Body::Put(it) => Reply::Put(edge.put(it, None).await?),
+                Body::Delete(it) => Reply::Delete(edge.delete(it, None).await?),
+                Body::CompareAndSet(it) => Reply::CompareAndSet(
+                    edge.compare_and_set_or_read(Some(id), it, None)
                         .boxed()
-                        .await
+                        .await?,
+                ),
+                Body::Scan(it) => Reply::Scan(edge.scan(it, None).boxed().await?),
+                Body::QueryIndex(it) => {
+                    let index = Box::new(edge.queried_index(&edge.names(), &it)?);
+                    Reply::QueryIndex(edge.query_index(it, &index, None, None).boxed().await?)
                 }
-                Body::QueryIndex(request) => {
-                    let index = Box::new(edge.queried_index(&edge.names(), &request)?);
-                    edge.query_index(request, &index, None, None)
-                        .boxed()
-                        .await
-                        .map(Reply::QueryIndex)
+                other => {
+                    let name = Command::of(&other).name();
+                    return Err(Failure::not_served(format!(
+                        "an endpoint cannot run `{name}`"
+                    )));
                 }
-                body => {
-                    edge.call_in(Some(id), body, None, edge.batch_capacity())
-                        .await
-                }
-            }?;
+            };
             if let Some(header) = header_of(&mut reply) {
                 name_level(&edge.names(), id, header);
             }
