@@ -95,8 +95,10 @@
 //! 14. `driver/indexes.rs`: the calls that concern secondary indexes.
 //! 15. `driver/jump_log.rs`: the log lines about a jump of the clocks.
 //! 16. `driver/barriers.rs`: the writes from before a unique index, and the rows that arrive without its check.
+//! 17. `driver/budget.rs`, `driver/reply.rs`: the memory budget for requests and replies, and the charge for the result of a read.
 
 mod barriers;
+pub(crate) mod budget;
 mod caller;
 mod clock;
 mod failure;
@@ -107,6 +109,7 @@ mod jump_log;
 mod mailbox;
 mod pipeline;
 mod prefetch;
+mod reply;
 mod shortage;
 mod tips;
 mod turns;
@@ -140,6 +143,7 @@ use self::intents::IntentReports;
 use self::mailbox::{Mail, Mailbox, MailboxError};
 use self::pipeline::{GroupProgress, Pipeline, PipelineShared};
 use self::prefetch::{Meter, Prefetch};
+use self::reply::ReplySender;
 use self::turns::Turns;
 use crate::limits::{
     DEADLINE_GRACE, DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX,
@@ -150,6 +154,7 @@ use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
 pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
+pub(crate) use self::budget::{Budget, BudgetPart, Charge, RequestMemory, Transfer, Transfers};
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;
 pub use self::clock::now;
@@ -432,7 +437,9 @@ impl DriverHandle {
         let mut guard = RequestGuard::open(self, caller).ok_or_else(full)?;
         let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let read = request.command.is_read();
-        let (reply_to, outcome) = oneshot::channel();
+        let (sender, outcome) = oneshot::channel();
+        let memory = read.then(RequestMemory::current).flatten();
+        let reply_to = ReplySender { sender, memory };
         self.mailbox
             .request(caller, id, request, reply_to)
             .map_err(|refused| match refused {
@@ -474,7 +481,7 @@ impl DriverHandle {
             };
             let (reply_to, outcome) = oneshot::channel();
             open.push((guard, outcome, applied, request.deadline + DEADLINE_GRACE));
-            mail.push((id, Box::new(request), reply_to));
+            mail.push((id, Box::new(request), ReplySender::from(reply_to)));
         }
         self.mailbox.admitted_requests(caller, mail);
         let mut results = Vec::with_capacity(count);

@@ -399,6 +399,21 @@ impl Failure {
         Failure::invalid("", message)
     }
 
+    /// The request has far more items than any call allows, and was not decoded. `list` names the field, if it is known.
+    pub(crate) fn too_many_items(list: &'static str) -> Failure {
+        Failure::invalid(
+            list,
+            "the request has too many items, and was not processed; split it into smaller requests",
+        )
+    }
+
+    /// The memory budget for requests and replies has no room for the request.
+    pub(crate) fn out_of_memory() -> Failure {
+        let message = "too many large requests or replies are in flight on this node, so nothing was applied; retry later, or send fewer \
+                       requests at once";
+        Failure::rejected(Reason::Overloaded, message)
+    }
+
     /// This server does not support the call.
     pub fn not_served(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unimplemented, "NOT_SERVED", message)

@@ -12,7 +12,8 @@
 //!
 //! 1. `grpc/kv.rs`: `hansa.v1.Kv`, the calls for data.
 //! 2. `grpc/pipe.rs`: `Kv.Pipe`, one stream that carries many concurrent requests. `grpc/progress.rs` reports slow uploads.
-//! 3. `grpc/gate.rs`: the authorization middleware.
+//!    `grpc/intake.rs` admits and decodes its requests.
+//! 3. `grpc/gate.rs`: the middleware that admits a call. `grpc/reader.rs` and `grpc/schema.rs` inspect a request before it is decoded.
 //! 4. `grpc/admin.rs`: `hansa.v1.Admin`, for status, backups and other operations.
 //! 5. `grpc/cluster.rs`: `hansa.v1.Cluster`, for topology changes and joining.
 //! 6. `grpc/security.rs`: `hansa.v1.Security`, for access rules, auditing, keys and erasure.
@@ -25,9 +26,12 @@ pub mod admin;
 mod cluster;
 mod gate;
 pub mod health;
+mod intake;
 mod kv;
 mod pipe;
 mod progress;
+mod reader;
+mod schema;
 mod security;
 mod sites;
 
@@ -35,7 +39,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::middleware::{from_fn_with_state, map_request, map_response_with_state};
+use axum::http::HeaderMap;
+use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::response::Response;
 use hansa_proto::v1::admin_server::AdminServer;
 use hansa_proto::v1::cluster_server::ClusterServer;
@@ -50,7 +55,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use crate::access::{Principal, credentials_of};
 use crate::failure::{Failure, unreadable};
 use crate::greeting::Greeting;
-use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use crate::peers::inbound::PeerService;
 pub use crate::service::Edge;
 
@@ -119,10 +124,15 @@ pub fn client_routes<H: Health>(
             edge: Arc::clone(edge),
         }))
         .into_axum_router();
-    let ours = ours.route_layer(map_request(progress::watch_upload));
-    let ours = ours.route_layer(from_fn_with_state(Arc::clone(edge), gate::gate));
+    let gate = gate::Gate {
+        edge: Arc::clone(edge),
+        schema: schema::Schema::get()
+            .map_err(tonic_reflection::server::Error::InvalidFileDescriptorSet)?,
+    };
+    let ours = ours.route_layer(from_fn_with_state(gate, gate::gate));
+    // The standard services need no credentials and are not charged to the memory budget, so their requests must be small.
     let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))
-        .add_service(health);
+        .add_service(health.max_decoding_message_size(SMALL_BODY_BYTES_MAX));
     if reflection {
         // Serve both versions, because older clients know only v1alpha.
         let described = || {
@@ -131,8 +141,16 @@ pub fn client_routes<H: Health>(
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         };
         routes = routes
-            .add_service(described().build_v1()?)
-            .add_service(described().build_v1alpha()?);
+            .add_service(
+                described()
+                    .build_v1()?
+                    .max_decoding_message_size(SMALL_BODY_BYTES_MAX),
+            )
+            .add_service(
+                described()
+                    .build_v1alpha()?
+                    .max_decoding_message_size(SMALL_BODY_BYTES_MAX),
+            );
     }
     Ok(routes)
 }
@@ -157,7 +175,11 @@ pub fn peer_routes(edge: &Arc<Edge>, greeting: Arc<Greeting>) -> Routes {
 
 /// The timeout of a unary call from its `grpc-timeout` header, if it has one.
 fn transport_deadline(metadata: &tonic::metadata::MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+    timeout_in(metadata.as_ref())
+}
+
+fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u64 = number.parse().ok()?;
     Some(match unit {

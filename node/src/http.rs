@@ -18,7 +18,8 @@
 //! Without certificates, every caller has all permissions. All paths except `/metrics` and `/healthz` are then served
 //! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
 //! websites make through the user's browser. `http/probes.rs` reserves connections for `/metrics` and `/healthz`.
-//! `http/body.rs` rejects bodies that are too large. `http/endpoint.rs` serves the separate port of the DynamoDB API.
+//! `http/body.rs` admits a request before its body is parsed, and `http/outgoing.rs` charges the response to the memory budget.
+//! `http/endpoint.rs` serves the separate port of the DynamoDB API.
 
 mod body;
 mod console;
@@ -28,6 +29,7 @@ mod gateway;
 mod guard;
 pub(crate) mod hints;
 mod openapi;
+pub(crate) mod outgoing;
 pub(crate) mod probes;
 mod rows;
 #[cfg(test)]
@@ -80,7 +82,7 @@ pub(crate) fn routes_with(
         .merge(console::routes())
         .fallback(hints::nowhere)
         .layer(DefaultBodyLimit::max(HTTP_BODY_BYTES_MAX))
-        .layer(from_fn_with_state(gateway, body::limit))
+        .layer(from_fn_with_state(gateway, body::admit))
         .layer(from_fn_with_state(guard, guard::guard));
     Ok(routes)
 }

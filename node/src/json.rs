@@ -24,6 +24,7 @@ use serde::de::DeserializeSeed as _;
 use serde_json::{Value, json};
 
 use self::unique::UniqueMembers;
+use crate::limits::{JSON_OBJECT_BYTES, LIST_SCALAR_BYTES};
 
 /// The serialization options. Default values are included, so that a reader sees all fields.
 const WRITTEN: SerializeOptions = SerializeOptions::new()
@@ -37,6 +38,25 @@ pub(crate) enum Strictness {
     Lenient,
     /// A repeated member is an error, and so is `null` in a `oneof`.
     Strict,
+}
+
+/// Estimates the memory that the objects, lists and members of a body take when it is parsed. The parser itself limits their nesting.
+pub(crate) fn structure_bytes(body: &[u8]) -> usize {
+    let (mut total, mut is_in_string, mut is_escaped) = (0, false, false);
+    for byte in body {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = is_in_string,
+            b'"' => is_in_string = !is_in_string,
+            _ if is_in_string => {}
+            b'{' => total += JSON_OBJECT_BYTES,
+            // A list allocates room for four values at once.
+            b'[' => total += 2 * LIST_SCALAR_BYTES,
+            b',' => total += LIST_SCALAR_BYTES,
+            _ => {}
+        }
+    }
+    total
 }
 
 /// Parses the body of a request.
@@ -286,6 +306,15 @@ mod tests {
     fn bytes_are_also_parsed_from_the_url_safe_text_of_the_sdks() {
         let request = read(json!({"key": {"base64": "--8"}})).unwrap();
         assert_eq!(request.key[..], [0xfb, 0xef]);
+    }
+
+    #[test]
+    fn structure_of_a_body_excludes_the_contents_of_strings() {
+        let body = br#"{"a": "{[,\"{\\", "b": [1, {}]}"#;
+        assert_eq!(
+            structure_bytes(body),
+            2 * JSON_OBJECT_BYTES + 4 * LIST_SCALAR_BYTES
+        );
     }
 
     #[test]

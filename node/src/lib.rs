@@ -12,11 +12,12 @@
 //!
 //! A client calls `Kv.Put` at level `eventual`. The request moves down through four directories:
 //!
-//! 1. `grpc/kv.rs` extracts the credentials and the transport's deadline, and calls `Edge::serve`. `Edge` is the state
+//! 1. `grpc/gate.rs` checks the credentials and the memory budget before the request is decoded.
+//!    `grpc/kv.rs` extracts the credentials and the transport's deadline, and calls `Edge::serve`. `Edge` is the state
 //!    that all request handlers share. The streaming call `Pipe` (`grpc/pipe.rs`) and the HTTP gateway
 //!    (`http/gateway.rs`) call the same function.
-//! 2. `service/request/serve.rs` identifies the caller, checks access rules, residency and rate limits, and dispatches
-//!    on the type of the request.
+//! 2. `service/request/serve.rs` identifies the caller, and checks access rules, residency and rate limits.
+//!    `service/request/dispatch.rs` calls the handler.
 //! 3. `service/kv.rs` uses `wire.rs` to validate the message and convert it to a request of the core. `Edge::execute` in
 //!    `service.rs` submits that request and enforces its deadline.
 //! 4. `DriverHandle::request` in `driver.rs` queues the request in `driver/mailbox.rs`. The async task now waits.
@@ -144,11 +145,12 @@ pub mod unstable {
     pub mod endpoint {
         pub use crate::audit::subject::AuditSubject;
         pub use crate::dates::Dates;
+        pub use crate::driver::budget::{BudgetPart, Charge};
         pub use crate::failure::Failure;
         pub use crate::http::endpoint::{Endpoint, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
             Admitted, Client, InternalPage, InternalRow, InternalValue, KeyspaceFacts, LocalNode,
-            LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Tables, TransactionRow, level_name,
+            LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Payer, Tables, TransactionRow, level_name,
         };
     }
 }

@@ -19,8 +19,7 @@ pub use hansa_consistency::limits::{
 
 /// The largest encoded client request, in bytes. No valid request exceeds about 5 MiB. The headroom lets the node reject an oversized
 /// request with an error that names the field, without affecting other requests on its `Pipe`. A request above this limit is rejected
-/// unread, and ends its `Pipe`. Each stream buffers one request, so a malicious client can use this much memory times
-/// [`STREAMS_PER_CONNECTION_MAX`], but only by sending that much data.
+/// unread, and ends its `Pipe`.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// The largest encoded client reply or peer message, in bytes. It fits a value and its key, with headroom.
@@ -54,8 +53,8 @@ pub const BATCH_KEYS_MAX: usize = 100;
 pub const BATCH_REPLY_BYTES_MAX: usize = 3 << 20;
 
 /// The most keys that the `BatchGet` requests of one `Pipe` read concurrently. All unary `BatchGet` calls of a node share
-/// another limit of this size. A batch waits, up to its deadline, until all its keys fit. The limit bounds the memory that is
-/// used before a batch is known to be too large: 512 values of 1 MiB.
+/// another limit of this size. A batch waits, up to its deadline, until all its keys fit. The limit keeps the keys of many
+/// batches from overflowing the driver's queues.
 pub const BATCH_READS_MAX: usize = 512;
 
 /// The total size of the keys, values and conditions in one `BatchWrite`, in bytes. It is about one group commit.
@@ -63,9 +62,6 @@ pub(crate) const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 
 /// The size of a batch write is measured in *units*: one for each item, or one for this many bytes if that gives more units.
 pub(crate) const BATCH_WRITE_UNIT_BYTES: usize = 4096;
-
-/// The most units of all batch writes, including those that wait. This bounds their memory. One caller can use half of them.
-pub(crate) const BATCH_WRITE_UNITS_ADMITTED_MAX: usize = 65_536;
 
 /// The most units of the eventual batch writes that are running. Further batches wait. The items fit into one caller's share of the
 /// mailbox, and into the outbox of one peer if all of them are forwarded.
@@ -124,6 +120,71 @@ pub(crate) const SWEEP_BYTES_MAX: usize = 8 << 20;
 /// Streams open on one client connection at once, unary calls included.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
+// --- the memory budget for requests and replies in flight (`driver/budget.rs`)
+
+/// The bytes that callers share in each of the budget's two parts. The whole budget must fit into the node's target of the cache plus
+/// 256 MiB, together with up to 160 MiB of write buffers.
+pub(crate) const BUDGET_PART_BYTES: usize = 32 << 20;
+
+/// The further bytes in each part that only small charges can use, so that large requests cannot keep small ones out.
+pub(crate) const BUDGET_RESERVE_BYTES: usize = 4 << 20;
+
+/// The most bytes that HTTP/2 may buffer for all requests that wait for a charge. It equals four full stream windows.
+pub(crate) const BUDGET_UNREAD_BYTES: usize = 16 << 20;
+
+/// The largest charge that can use the reserve, in bytes. It covers a put or get of about 14 KiB.
+pub(crate) const SMALL_CHARGE_BYTES_MAX: usize = 32 << 10;
+
+/// The largest charge, in bytes. It is less than a part, so that the largest request does not need an idle node.
+pub(crate) const CHARGE_BYTES_MAX: usize = 24 << 20;
+
+/// The most bytes that are charged for the results of a get or a page. This covers the reads of a strong page and their encoded copy.
+/// A handler that reads more has dropped its earlier results.
+pub(crate) const READ_CHARGE_BYTES_MAX: usize = 3 * STRONG_PAGE_READ_BYTES_MAX;
+
+/// The bytes that every request is charged for the state of its handler.
+pub(crate) const REQUEST_BASE_BYTES: usize = 4 << 10;
+
+/// The largest charge that a request releases while it waits for changes, in bytes. Larger requests would add up to too much memory.
+pub(crate) const IDLE_REQUEST_BYTES_MAX: usize = 8 << 10;
+
+/// How long a new request waits for its charge. The pings of a Pipe wait behind it.
+pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(1);
+
+/// The rows in a page whose full size did not fit into the budget in time. A page of this many ordinary rows fits into the reserve.
+pub(crate) const SHORT_PAGE_ROWS: u32 = 8;
+
+/// A connection is closed if one body or reply has been in transfer for this whole period, and the budget has rejected a request in it.
+/// A client with 300 kbit/s transfers the largest value in this time.
+pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(30);
+
+/// The largest body that is read before it is charged, in bytes. It is one HTTP/2 frame, which the node has to buffer anyway.
+pub(crate) const SMALL_BODY_BYTES_MAX: usize = 16 << 10;
+
+/// The bytes that are read of a larger message before it is charged. They hold the ID, the command and the longest keyspace name.
+pub(crate) const MESSAGE_START_BYTES: usize = 256;
+
+/// The most memory that the lists of one request may take when decoded, in bytes. The lists of a valid request take less than half.
+pub(crate) const LIST_BYTES_MAX: usize = 16 << 20;
+
+/// The memory for its lists with which a large request is admitted before they are counted, in bytes. It covers the largest batch.
+pub(crate) const LIST_ALLOWANCE_BYTES: usize = 1 << 20;
+
+/// The estimated memory of a decoded message in a list, in bytes, including the list's spare capacity.
+pub(crate) const LIST_MESSAGE_BYTES: usize = 512;
+
+/// The same estimate for a string, or for a value in JSON.
+pub(crate) const LIST_SCALAR_BYTES: usize = 64;
+
+/// The estimated memory of a parsed JSON object, in bytes. Even its first member allocates a node of a B-tree.
+pub(crate) const JSON_OBJECT_BYTES: usize = 1024;
+
+/// The deepest nesting of messages in a request. No request of the API comes close, and the limit protects the stack.
+pub(crate) const MESSAGE_DEPTH_MAX: usize = 32;
+
+/// A Pipe collects ready replies up to this many bytes before it sends them, which saves system calls.
+pub(crate) const PIPE_CHUNK_BYTES: usize = 16 << 10;
+
 // --- peers and sockets
 
 /// Concurrent streams on one peer connection: the long-lived stream of peer messages (the *link*), calls that read changes from this
@@ -145,8 +206,7 @@ pub const METRICS_CONNECTIONS_MAX: usize = 1024;
 /// How long a connection may occupy a slot that is reserved for `/healthz` and `/metrics`. This is Prometheus's default scrape timeout.
 pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 
-/// The largest HTTP request body, in bytes. It fits the largest value with most of its bytes escaped. Parsing the JSON takes about ten
-/// times as much memory, and each runtime thread can parse one body at a time.
+/// The largest HTTP request body, in bytes. It fits the largest value with most of its bytes escaped.
 pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The largest body of a request to the DynamoDB endpoint, as in DynamoDB.
@@ -155,10 +215,7 @@ pub(crate) const ENDPOINT_BODY_BYTES_MAX: usize = 16 << 20;
 /// The largest body that the endpoint reads before it has checked the request's headers. A small request is spared the second check.
 pub(crate) const ENDPOINT_UNSCREENED_BYTES_MAX: u64 = 64 << 10;
 
-/// The most bytes in the bodies of all requests that the endpoint is reading or serving.
-pub(crate) const ENDPOINT_BODIES_BYTES_MAX: usize = 128 << 20;
-
-/// The time in which such a body must arrive, so that a stalled client does not keep its share of those bytes.
+/// The time in which a body for that endpoint must arrive, so that a stalled client does not keep its connection.
 pub(crate) const ENDPOINT_BODY_WITHIN: Duration = Duration::from_secs(60);
 
 /// The most bytes of a rejected HTTP body that the node reads and discards, so that the client can receive the error.

@@ -108,6 +108,8 @@ pub const METRICS: &[Described] = &[
     row("hansa_consumer_lag_seconds", "gauge", "seconds", "consumer", "Age of the oldest change that the consumer has not finished processing. Every node reports the same value"),
     row("hansa_consumer_dead_total", "counter", "changes", "consumer", "Changes that the consumer wrote as dead letters. Every node reports the same value"),
     row("hansa_pipes", "gauge", "streams", "", "Pipe streams (pipelined client requests) that are currently open"),
+    row("hansa_request_memory_bytes", "gauge", "bytes", "", "Memory that is charged to the budget for client requests and replies in flight"),
+    row("hansa_request_memory_rejections_total", "counter", "requests", "", "Requests that were rejected because that budget, or the caller's share of it, was used up"),
     row("hansa_connections", "gauge", "connections", "listener", "Open incoming connections. The listener label is clients, peers or metrics"),
     row("hansa_connections_refused_total", "counter", "connections", "listener", "Connections closed because the listener had reached its connection limit"),
     row("hansa_handshakes_total", "counter", "connections", "listener, outcome", "Incoming connections on a node that has certificates. The outcome label is tls, plain or failed"),
@@ -363,6 +365,8 @@ pub struct Metrics {
     /// The series of requests that name an unknown keyspace.
     unknown_keyspace: UsedSeries,
     pipes: Gauge,
+    pub(crate) request_memory: Gauge,
+    pub(crate) memory_rejections: Counter,
     connections: Family<Labels<1>, Gauge>,
     connections_refused: Family<Labels<1>, Counter>,
     handshakes: Family<Labels<2>, Counter>,
@@ -458,6 +462,8 @@ impl Metrics {
             indexes: IndexMetrics::default(),
             unknown_keyspace: UsedSeries::default(),
             pipes: Gauge::default(),
+            request_memory: Gauge::default(),
+            memory_rejections: Counter::default(),
             connections: Family::default(),
             connections_refused: Family::default(),
             handshakes: Family::default(),
@@ -528,6 +534,12 @@ impl Metrics {
         self.indexes.register(registry);
         self.verification.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
+        put(registry, "hansa_request_memory_bytes", &self.request_memory);
+        put(
+            registry,
+            "hansa_request_memory_rejections_total",
+            &self.memory_rejections,
+        );
         put(registry, "hansa_connections", &self.connections);
         put(
             registry,

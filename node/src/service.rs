@@ -128,6 +128,7 @@ impl Edge {
     ) -> Arc<Edge> {
         let admin = AdminState::new(&driver);
         let security = SecurityState::open(defaults.dir(), &names, node, &metrics, safeguards);
+        let requests = RequestState::new(traces, &metrics);
         Arc::new_cyclic(|this| Edge {
             this: Weak::clone(this),
             names,
@@ -136,7 +137,7 @@ impl Edge {
             driver,
             metrics,
             started: Instant::now(),
-            requests: RequestState::new(traces),
+            requests,
             kv: KvState::new(defaults),
             streams: StreamState::default(),
             security,

@@ -11,7 +11,7 @@ use hansa_certs::{Kind, dns_name};
 use hansa_consistency::key::NodeId;
 
 use crate::cipher::{fingerprint, sha256};
-use crate::driver::Caller;
+use crate::driver::{Caller, Transfers};
 use crate::settings::Names;
 
 /// The authenticated identity of the other end of a connection.
@@ -32,7 +32,9 @@ pub(crate) enum Who {
 pub(crate) struct Credentials {
     pub(crate) who: Who,
     /// Identifies the connection, so that a busy client can be told apart from the others.
-    pub(super) connection: Caller,
+    pub(crate) connection: Caller,
+    /// The connection's unfinished transfers, which reveal a stalled client.
+    pub(crate) transfers: Arc<Transfers>,
     /// The SHA-256 of the certificate's public key.
     pub(super) fingerprint: Option<Arc<str>>,
     /// The names in the certificate.
@@ -54,6 +56,7 @@ impl Credentials {
         Credentials {
             who,
             connection: Caller::fresh(),
+            transfers: Arc::default(),
             fingerprint: certificate.and_then(fingerprint).map(Arc::from),
             certified: certificate.map(|it| names_in(&it.into()).into()),
             is_remote_plaintext: false,

@@ -298,6 +298,17 @@ impl Principal {
         }
     }
 
+    /// Fails if the caller has no valid credentials. [`Principal::check`] then gives the same error for every request.
+    pub(crate) fn authenticate(&self) -> Result<(), Denial> {
+        match &self.rights {
+            Rights::Refused(denial) => Err(denial.clone()),
+            Rights::None if *self.name == *ANONYMOUS => {
+                Err(Denial::Unauthenticated(AUTHENTICATION_ADVICE))
+            }
+            Rights::All | Rights::Of(..) | Rights::None => Ok(()),
+        }
+    }
+
     /// Whether any grant of the caller has `fields`.
     pub(crate) fn has_field_grants(&self) -> bool {
         matches!(&self.rights, Rights::Of(users, at) if users.accounts[*at].has_field_grants)

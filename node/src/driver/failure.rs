@@ -127,7 +127,7 @@ mod tests {
             cause: "a test".into(),
         };
         OpenRequest {
-            reply_to,
+            reply_to: reply_to.into(),
             group,
             read,
         }

@@ -119,7 +119,8 @@ impl Group {
         self.outputs.push(Output::Send { to, envelope });
     }
 
-    pub(super) fn reply(&mut self, open: OpenRequest, result: Result<Reply, Refusal>) {
+    pub(super) fn reply(&mut self, mut open: OpenRequest, mut result: Result<Reply, Refusal>) {
+        open.reply_to.charge(&mut result);
         self.outputs.push(Output::Reply { open, result });
     }
 

@@ -22,17 +22,15 @@ use hansa_consistency::key::OpId;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::transaction::IntentStep;
-use hansa_consistency::unstable::{Command, Envelope, Event, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Command, Envelope, Event, Request};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::barriers::BarrierQuery;
 use super::caller::{Caller, Shares};
 use super::failure::Failure;
+pub(super) use super::reply::ReplySender;
 use super::tips::{ChangeSource, Demand, NewestTip};
 use crate::limits::MAILBOX_EVENT_BYTES;
-
-/// Sends the outcome of a request to its caller.
-pub(super) type ReplySender = oneshot::Sender<Result<Reply, Refusal>>;
 
 /// The waiting requests of one caller, ordered by ID. The requests are large, so they are boxed to keep moves cheap.
 type RequestQueue = VecDeque<(OpId, Box<Request>, ReplySender)>;
@@ -593,7 +591,7 @@ mod tests {
 
     fn ask(mailbox: &Mailbox, caller: Caller, id: u64, bytes: usize) -> Result<(), MailboxError> {
         let (reply_to, _) = oneshot::channel();
-        mailbox.request(caller, OpId(id), put(bytes), reply_to)
+        mailbox.request(caller, OpId(id), put(bytes), reply_to.into())
     }
 
     /// Takes up to `max` items, and returns their request IDs. `None` stands for mail that is not a request.
@@ -637,7 +635,11 @@ mod tests {
             };
             let command = Command::Intent(row, IntentStep::Inspect(attempt));
             let request = Request::new(command, Level::Strong, Duration::ZERO);
-            (OpId(id), Box::new(request), oneshot::channel().0)
+            (
+                OpId(id),
+                Box::new(request),
+                ReplySender::from(oneshot::channel().0),
+            )
         };
         ask(&mailbox, greedy, 1, 0).unwrap();
         ask(&mailbox, greedy, 2, 0).unwrap();

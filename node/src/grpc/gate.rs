@@ -1,27 +1,127 @@
-//! Middleware that authorizes a gRPC call before its handler runs.
+//! Middleware that admits a gRPC call before its request is decoded. It checks the credentials, then the memory budget, and then the
+//! number of items.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream;
+use tonic::Status;
 
-use crate::access::Credentials;
+use super::reader::{Reader, Terms, malformed, prefix};
+use super::schema::{Call, Schema, keyspace_in};
+use super::{intake, timeout_in};
+use crate::access::{Credentials, Principal};
+use crate::driver::{Charge, RequestMemory};
+use crate::failure::Failure;
+use crate::http::outgoing::charge_response;
+use crate::limits::{MEMORY_WAIT, STREAM_WINDOW_BYTES};
 use crate::service::Edge;
 use crate::service::request::gate::{CALLS, DESCRIBE_SITE, JOIN};
 
+const PIPE: &str = "/hansa.v1.Kv/Pipe";
+
+/// The state of [`gate`].
+#[derive(Clone)]
+pub(super) struct Gate {
+    pub(super) edge: Arc<Edge>,
+    pub(super) schema: &'static Schema,
+}
+
 /// Runs before the services of `hansa.v1` on the client port.
-pub(super) async fn gate(State(edge): State<Arc<Edge>>, request: Request, next: Next) -> Response {
-    let path = request.uri().path();
-    if !path.starts_with("/hansa.v1.Kv/") && path != JOIN && path != DESCRIBE_SITE {
+pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next) -> Response {
+    let (head, body) = request.into_parts();
+    let (edge, path) = (&gate.edge, head.uri.path());
+    let (shown, call) = (
+        Credentials::of(&head.extensions, &head.headers),
+        gate.schema.call(path),
+    );
+    let principal = if call.is_some_and(|it| it.command.is_some()) {
+        edge.identify(&shown).await
+    } else if path.starts_with("/hansa.v1.Kv/") || path == JOIN || path == DESCRIBE_SITE {
+        edge.identify_now(&shown)
+    } else {
         let name = CALLS
             .iter()
             .find(|(known, ..)| *known == path)
             .map_or("", |(_, name, _)| name);
-        let shown = Credentials::of(request.extensions(), request.headers());
-        if let Err(failure) = edge.admit(&shown, name).await {
-            return edge.refusal(failure).into_http();
+        match edge.admit(&shown, name).await {
+            Ok(principal) => principal,
+            Err(failure) => return edge.refusal(failure).into_http(),
         }
+    };
+    let is_compressed = head
+        .headers
+        .get("grpc-encoding")
+        .is_some_and(|it| it != "identity");
+    let Some(call) = call.filter(|_| !is_compressed) else {
+        // tonic rejects an unknown call or compression, and does not need the body for that.
+        return next.run(Request::from_parts(head, Body::empty())).await;
+    };
+    if path == PIPE {
+        let response = intake::open(&gate, call, shown.clone(), Request::from_parts(head, body));
+        return charge_response(response, edge, &shown, principal.caller, None);
     }
-    next.run(request).await
+    let (message, charge) = match gate.receive(call, &head, body, &shown, &principal).await {
+        Ok(received) => received,
+        Err(status) => return status.into_http(),
+    };
+    let chunks = [Bytes::copy_from_slice(&prefix(message.len())), message];
+    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
+    let memory = RequestMemory::new(charge);
+    let response = Arc::clone(&memory)
+        .scope(next.run(Request::from_parts(head, body)))
+        .await;
+    charge_response(response, edge, &shown, principal.caller, Some(memory))
+}
+
+impl Gate {
+    /// Receives the only request of a call.
+    async fn receive(
+        &self,
+        call: Call,
+        head: &Parts,
+        body: Body,
+        shown: &Credentials,
+        principal: &Principal,
+    ) -> Result<(Bytes, Charge), Status> {
+        let mut reader = Reader::new(body);
+        let start = reader
+            .next_message()
+            .await
+            .and_then(|it| it.ok_or_else(malformed));
+        let keyspace = start.as_ref().map_or("", |it| keyspace_in(&it.bytes));
+        let reject = |failure: Failure| {
+            self.edge.refusal(match call.command {
+                Some(command) => self
+                    .edge
+                    .reject_undecoded(principal, command, keyspace, failure),
+                None => failure,
+            })
+        };
+        // The handlers of `Join` and `Describe` authorize their callers, and their requests are small.
+        let is_exempt = call.command.is_none() && start.as_ref().is_ok_and(|it| it.is_complete());
+        if !is_exempt && let Err(denial) = principal.authenticate() {
+            return Err(reject(denial.into()));
+        }
+        let start = start.as_ref().map_err(Status::clone)?;
+        let terms = Terms {
+            edge: &self.edge,
+            schema: self.schema,
+            call,
+            shown,
+            caller: principal.caller,
+            unread: start.length.min(STREAM_WINDOW_BYTES as usize),
+            patience: timeout_in(&head.headers).map_or(MEMORY_WAIT, |it| MEMORY_WAIT.min(it / 2)),
+        };
+        let received = reader.receive(start, &terms).await?.map_err(reject)?;
+        let _transfer = shown.transfers.begin();
+        reader.finish().await?;
+        Ok(received)
+    }
 }

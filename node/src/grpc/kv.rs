@@ -1,17 +1,14 @@
 //! The gRPC service `hansa.v1.Kv`.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream;
+use futures_util::stream::Empty;
 use hansa_proto::v1;
 use hansa_proto::v1::kv_server::Kv;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::pipe::Replies;
-use super::progress::Progress;
 use super::transport_deadline;
 use crate::access::credentials_of;
 use crate::failure::Failure;
@@ -192,19 +189,15 @@ impl Kv for KvService {
         unary!(self, request, Overlap)
     }
 
-    type PipeStream = Pin<Box<dyn Stream<Item = Result<v1::PipeReply, Status>> + Send>>;
+    type PipeStream = Empty<Result<v1::PipeReply, Status>>;
 
+    /// The trait requires this method, but `gate.rs` passes every Pipe to `intake.rs`, which needs the encoded requests.
     async fn pipe(
         &self,
-        request: Request<Streaming<v1::PipeRequest>>,
+        _: Request<Streaming<v1::PipeRequest>>,
     ) -> Result<Response<Self::PipeStream>, Status> {
-        let progress = Progress::of(&request);
-        let mut replies = Replies::new(
-            Arc::clone(&self.edge),
-            credentials_of(&request),
-            request.into_inner(),
-        );
-        replies.progress = progress;
-        Ok(Response::new(Box::pin(replies)))
+        self.edge.answer(Err(Failure::internal(
+            "internal error: the Pipe has bypassed the node's admission",
+        )))
     }
 }

@@ -13,7 +13,7 @@
 //! and pings are read even when the Pipe is full.
 
 use std::collections::HashMap;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -28,11 +28,11 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::progress::Progress;
-use crate::access::{Credentials, Who};
+use crate::access::Credentials;
 use crate::dates::Dates;
+use crate::driver::RequestMemory;
 use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
-use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::service::kv::BatchCapacity;
 use crate::service::request::closing::CloseSignal;
@@ -42,6 +42,23 @@ use crate::service::request::serve::RequestContext;
 use crate::settings::Names;
 
 type PendingReply = Pin<Box<dyn Future<Output = v1::PipeReply> + Send>>;
+
+/// A request that has been read from the stream.
+pub(super) struct Incoming {
+    /// Has only the ID if the request was rejected.
+    pub(super) request: v1::PipeRequest,
+    /// The request's charges if it needs any, or the reason why it was rejected before it was decoded.
+    pub(super) memory: Result<Option<Arc<RequestMemory>>, Failure>,
+}
+
+impl From<v1::PipeRequest> for Incoming {
+    fn from(request: v1::PipeRequest) -> Incoming {
+        Incoming {
+            request,
+            memory: Ok(None),
+        }
+    }
+}
 
 /// A request that has been neither answered nor cancelled.
 struct InFlight {
@@ -73,7 +90,7 @@ pub(super) struct Replies<S> {
     /// The number of requests in flight that may wait for changes.
     waiting: usize,
     /// A request that arrived while the Pipe was full. No further request is read until this request has been started.
-    held: Option<v1::PipeRequest>,
+    held: Option<Incoming>,
     /// The number of requests read since this task last yielded.
     begun: usize,
     /// Limits the keys that `BatchGet` requests read concurrently. Each Pipe has its own limit, so that a client that does not read
@@ -110,10 +127,7 @@ fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
 }
 
 impl<S> Replies<S> {
-    pub(super) fn new(edge: Arc<Edge>, mut shown: Credentials, requests: S) -> Replies<S> {
-        if DiskRules::of_process().broken(DiskMutant::PipeTrusted) {
-            shown.who = Who::Node(edge.node);
-        }
+    pub(super) fn new(edge: Arc<Edge>, shown: Credentials, requests: S) -> Replies<S> {
         edge.metrics.pipes(1);
         Replies {
             hello_outdated: restricted_further(&edge),
@@ -197,7 +211,8 @@ impl<S> Replies<S> {
     }
 
     /// Starts to serve a request.
-    fn begin(&mut self, request: v1::PipeRequest) -> Result<(), Failure> {
+    fn begin(&mut self, incoming: Incoming) -> Result<(), Failure> {
+        let Incoming { request, memory } = incoming;
         let id = request.id;
         if id == 0 {
             return Err(broken_stream(
@@ -226,7 +241,7 @@ impl<S> Replies<S> {
             let body = Some(Body::Error(error));
             Box::pin(ready(v1::PipeReply { id, body }))
         } else {
-            self.serve(id, request.body)
+            self.serve(id, request.body, memory)
         };
         let (reply, abort) = abortable(reply);
         self.open.push(reply);
@@ -235,7 +250,12 @@ impl<S> Replies<S> {
         Ok(())
     }
 
-    fn serve(&self, id: u64, body: Option<RequestBody>) -> PendingReply {
+    fn serve(
+        &self,
+        id: u64,
+        body: Option<RequestBody>,
+        memory: Result<Option<Arc<RequestMemory>>, Failure>,
+    ) -> PendingReply {
         let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_capacity));
         let shown = Arc::clone(&self.shown);
         Box::pin(async move {
@@ -245,9 +265,17 @@ impl<S> Replies<S> {
                 traceparent: None,
                 batch_capacity: Some(&room),
             };
-            let served = match body {
-                Some(body) => edge.serve(body, context).await,
-                None => Err(Failure::invalid(
+            let served = match (body, memory) {
+                (_, Err(failure)) => Err(failure),
+                (Some(body), Ok(memory)) => {
+                    // Pin the future, so that the scope does not store another copy of it.
+                    let served = pin!(edge.serve(body, context));
+                    match memory {
+                        Some(memory) => memory.scope(served).await,
+                        None => served.await,
+                    }
+                }
+                (None, Ok(_)) => Err(Failure::invalid(
                     "body",
                     "the request has no body; set one operation, such as `get` or `put`",
                 )),
@@ -261,7 +289,7 @@ impl<S> Replies<S> {
     }
 }
 
-impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Replies<S> {
+impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
     type Item = Result<v1::PipeReply, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -288,7 +316,7 @@ impl<S: Stream<Item = Result<v1::PipeRequest, Status>> + Unpin> Stream for Repli
             match next {
                 Poll::Pending => break,
                 Poll::Ready(None) => this.ended = true,
-                Poll::Ready(Some(Ok(request))) if !this.has_capacity_for(&request) => {
+                Poll::Ready(Some(Ok(request))) if !this.has_capacity_for(&request.request) => {
                     this.held = Some(request);
                     break;
                 }

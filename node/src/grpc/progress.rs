@@ -16,47 +16,40 @@ use tokio::time::{Sleep, sleep};
 
 use crate::limits::PIPE_PROGRESS_EVERY;
 
-/// Set whenever bytes of a request body arrive.
-#[derive(Clone, Default)]
-struct BytesArrived(Arc<AtomicBool>);
-
-/// Middleware that observes the body of each call that asks for progress messages.
-pub(super) async fn watch_upload(mut request: Request) -> Request {
-    let (name, value) = PROGRESS_METADATA;
-    if request.headers().get(name).is_none_or(|it| it != value) {
-        return request;
-    }
-    let arrived = BytesArrived::default();
-    request.extensions_mut().insert(arrived.clone());
-    let record = move |_: &_| arrived.0.store(true, Ordering::Relaxed);
-    request.map(|body| Body::from_stream(body.into_data_stream().inspect(record)))
-}
-
 /// Decides when a Pipe sends a progress message.
 pub(super) struct Progress {
-    arrived: BytesArrived,
+    /// Set whenever bytes of the request body arrive.
+    arrived: Arc<AtomicBool>,
     /// Runs from the arrival of bytes that did not complete a request.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Progress {
-    /// Returns `None` if the call did not ask for progress messages.
-    pub(super) fn of<T>(request: &tonic::Request<T>) -> Option<Progress> {
-        Some(Progress {
-            arrived: request.extensions().get::<BytesArrived>()?.clone(),
+    /// Returns the body of a call, and observes it if the call asks for progress messages.
+    pub(super) fn watch(request: Request) -> (Option<Progress>, Body) {
+        let (name, value) = PROGRESS_METADATA;
+        if request.headers().get(name).is_none_or(|it| it != value) {
+            return (None, request.into_body());
+        }
+        let arrived = Arc::new(AtomicBool::new(false));
+        let progress = Progress {
+            arrived: Arc::clone(&arrived),
             timer: None,
-        })
+        };
+        let record = move |_: &_| arrived.store(true, Ordering::Relaxed);
+        let chunks = request.into_body().into_data_stream().inspect(record);
+        (Some(progress), Body::from_stream(chunks))
     }
 
     /// Starts again, after a complete request or a progress message.
     pub(super) fn reset(&mut self) {
-        self.arrived.0.store(false, Ordering::Relaxed);
+        self.arrived.store(false, Ordering::Relaxed);
         self.timer = None;
     }
 
     /// Completes when a message is due. Call it after the request stream has been polled, which wakes the task when bytes arrive.
     pub(super) fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if !self.arrived.0.load(Ordering::Relaxed) {
+        if !self.arrived.load(Ordering::Relaxed) {
             return Poll::Pending;
         }
         let start = || Box::pin(sleep(PIPE_PROGRESS_EVERY));

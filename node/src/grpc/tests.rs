@@ -17,6 +17,7 @@ mod indexes;
 mod keep_ttl;
 mod large;
 mod links;
+mod memory;
 mod pipes;
 mod regional;
 mod restores;

@@ -4,23 +4,24 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use hansa_consistency::request::Level;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
+use super::outgoing::charge_response;
 use super::probes::Accepted;
 use super::{body, guard};
+use crate::access::Credentials;
+use crate::driver::Charge;
 use crate::limits::{
-    ENDPOINT_BODIES_BYTES_MAX, ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN,
-    ENDPOINT_UNSCREENED_BYTES_MAX,
+    ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN, ENDPOINT_UNSCREENED_BYTES_MAX,
+    REQUEST_BASE_BYTES,
 };
 use crate::service::request::endpoint::{LocalNode, Tables};
 use crate::settings::HttpSettings;
@@ -49,7 +50,7 @@ pub enum Rejection {
     Forbidden(&'static str),
     /// The body exceeds this number of bytes.
     TooLarge(usize),
-    /// The bodies of other requests use all memory that is set aside for them.
+    /// The node's memory budget has no room for the body.
     Overloaded,
     /// The body is malformed, or did not arrive in time.
     Incomplete,
@@ -59,8 +60,6 @@ struct Server {
     endpoint: Arc<dyn Endpoint>,
     node: LocalNode,
     allowed: HttpSettings,
-    /// One permit for each byte of the bodies of the requests in progress.
-    memory: Semaphore,
 }
 
 pub(crate) fn routes(start: StartEndpoint, node: LocalNode, allowed: &HttpSettings) -> Router {
@@ -70,7 +69,6 @@ pub(crate) fn routes(start: StartEndpoint, node: LocalNode, allowed: &HttpSettin
         endpoint,
         node,
         allowed: allowed.clone(),
-        memory: Semaphore::new(ENDPOINT_BODIES_BYTES_MAX),
     });
     Router::new().fallback(move |request: Request| Arc::clone(&server).serve(request))
 }
@@ -103,56 +101,53 @@ impl Server {
             response.headers_mut().insert(CONNECTION, close);
             return response.map(Body::from);
         }
-        let mut held = None;
-        let read = timeout(ENDPOINT_BODY_WITHIN, self.read(&head, body, &mut held)).await;
-        let body = read.unwrap_or(Err(Rejection::Incomplete));
+        let (edge, shown) = (
+            &self.node.0,
+            Credentials::of(&head.extensions, &head.headers),
+        );
+        let read = timeout(ENDPOINT_BODY_WITHIN, self.read(&head, body, &shown)).await;
+        // The body stays charged until the endpoint has responded.
+        let (body, _charge) = match read.unwrap_or(Err(Rejection::Incomplete)) {
+            Ok((body, charge)) => (Ok(body), Some(charge)),
+            Err(rejection) => (Err(rejection), None),
+        };
         let is_rejected = body.is_err();
         let mut response = Arc::clone(&self.endpoint).respond(head, body).await;
-        // After a 503, the client's retry must open a new connection, which a load balancer can give to another node.
-        if is_rejected || response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        if is_rejected {
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        response.map(Body::from)
+        charge_response(
+            response.map(Body::from),
+            edge,
+            &shown,
+            shown.connection,
+            None,
+        )
     }
 
-    async fn read<'a>(
-        &'a self,
+    /// Reads the body at the expense of the connection, because the caller's signature covers the body.
+    async fn read(
+        &self,
         head: &Parts,
         body: Body,
-        held: &mut Option<SemaphorePermit<'a>>,
-    ) -> Result<Vec<u8>, Rejection> {
-        let is_too_large = body.size_hint().lower() > ENDPOINT_BODY_BYTES_MAX as u64;
-        let too_large = Rejection::TooLarge(ENDPOINT_BODY_BYTES_MAX);
-        let forbidden = guard::origin_refusal(&self.allowed, &head.uri, &head.headers)
-            .map(|it| Rejection::Forbidden(it.1));
-        if let Some(rejection) = forbidden.or(is_too_large.then_some(too_large)) {
+        shown: &Credentials,
+    ) -> Result<(Vec<u8>, Charge), Rejection> {
+        if let Some((_, why)) = guard::origin_refusal(&self.allowed, &head.uri, &head.headers) {
             body::discard(Request::from_parts(head.clone(), body)).await;
-            return Err(rejection);
+            return Err(Rejection::Forbidden(why));
         }
-        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
-        let rejection = loop {
-            let Some(chunk) = chunks.next().await else {
-                return Ok(bytes);
-            };
-            let chunk = chunk.map_err(|_| Rejection::Incomplete)?;
-            if bytes.len() + chunk.len() > ENDPOINT_BODY_BYTES_MAX {
-                break too_large;
-            }
-            match (
-                self.memory.try_acquire_many(chunk.len() as u32),
-                held.as_mut(),
-            ) {
-                (Ok(permit), Some(earlier)) => earlier.merge(permit),
-                (Ok(permit), None) => *held = Some(permit),
-                (Err(_), _) => break Rejection::Overloaded,
-            }
-            bytes.extend_from_slice(&chunk);
-        };
-        drop(bytes);
-        *held = None;
-        body::drain(chunks).await;
-        Err(rejection)
+        let cost = |bytes: usize| REQUEST_BASE_BYTES + bytes;
+        body::read(
+            &self.node.0,
+            head,
+            body,
+            shown,
+            shown.connection,
+            ENDPOINT_BODY_BYTES_MAX,
+            cost,
+        )
+        .await
     }
 }

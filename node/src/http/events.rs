@@ -136,7 +136,16 @@ async fn read_page(
     request: &Request,
 ) -> Result<Value, Failure> {
     let context = RequestContext::alone(shown, None);
-    gateway.kv("changes", request.clone().into(), context).await
+    let memory = gateway
+        .edge
+        .memory_without_body(gateway.edge.identify_now(shown).caller);
+    memory
+        .scope(Box::pin(gateway.kv(
+            "changes",
+            request.clone().into(),
+            context,
+        )))
+        .await
 }
 
 fn go_on(request: &mut Request, cursor: Value) {

@@ -25,7 +25,7 @@ use crate::traces::TRACEPARENT;
 
 /// A node's request handlers, and the descriptors of their messages.
 pub(super) struct Gateway {
-    edge: Arc<Edge>,
+    pub(super) edge: Arc<Edge>,
     messages: Messages,
 }
 
@@ -39,6 +39,7 @@ pub(super) async fn call(
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
     let request = parse(&body, strictness(&call));
+    drop(body);
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),

@@ -706,3 +706,59 @@ async fn get_omits_the_value_if_the_caller_has_the_current_etag() {
     assert_eq!(post("get", unless).await["value"], "Bonn");
     assert!(get("localhost", tag).await.contains("Bonn"));
 }
+
+#[tokio::test]
+async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let many = format!(r#"{{"items": [{}{{}}]}}"#, "{},".repeat(20_000));
+    for path in ["/v1/kv/batch_write", "/v1/admin/repair", "/ui/tables/Scan"] {
+        let (status, _, body) = ask(address, "POST", path, &many).await;
+        assert!(
+            status == 400 && body.contains("too many items"),
+            "{path}: {body}"
+        );
+    }
+
+    let mut nobody = crate::access::rules::Rules::default();
+    nobody.version = 1;
+    node.edge.access().take(&nobody).unwrap();
+    for path in [
+        "/v1/kv/batch_write",
+        "/v1/kv/query",
+        "/v1/admin/repair",
+        "/ui/tables/Scan",
+    ] {
+        assert_eq!(
+            ask(address, "POST", path, "not JSON").await.0,
+            401,
+            "{path}"
+        );
+    }
+    assert_eq!(ask(address, "POST", "/v1/kv/request_id", "{}").await.0, 200);
+    assert_eq!(
+        ask(address, "POST", "/v1/kv/request_id", &many).await.0,
+        401
+    );
+}
+
+#[tokio::test]
+async fn full_budget_rejects_a_large_body_and_serves_a_small_one() {
+    let node = run(TOPOLOGY).await;
+    let address = serve(&node).await;
+    let (part, bytes) = (
+        crate::driver::BudgetPart::Requests,
+        crate::limits::BUDGET_PART_BYTES,
+    );
+    let _held = node
+        .edge
+        .budget()
+        .force(part, crate::driver::Caller::fresh(), bytes);
+    let large = format!("{{{}}}", " ".repeat(100_000));
+    let (status, _, body) = ask(address, "POST", "/v1/admin/topology", &large).await;
+    assert!(status == 429 && body.contains("OVERLOADED"), "{body}");
+    assert_eq!(
+        ask(address, "POST", "/v1/admin/topology", "{}").await.0,
+        200
+    );
+}

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -33,7 +33,7 @@ use crate::certs::Certs;
 use crate::http::probes::Accepted;
 use crate::limits::{
     CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, METRICS_CONNECTIONS_MAX,
-    PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS,
+    PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS, TRANSFER_PERIOD,
 };
 use crate::metrics::Metrics;
 
@@ -325,19 +325,41 @@ pub(super) struct Connection {
     stream: Transport,
     shown: Credentials,
     counted: Counted,
+    /// Ticks at the end of each period in which transfers are counted.
+    periods: Interval,
+    /// The node's count of rejections by the memory budget at the start of the period.
+    rejections: u64,
 }
 
 impl Connection {
     fn new(stream: Transport, shown: Credentials, counted: Counted) -> Connection {
+        let mut periods = interval_at(Instant::now() + TRANSFER_PERIOD, TRANSFER_PERIOD);
+        periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Connection {
+            periods,
+            rejections: counted.metrics.memory_rejections.get(),
             stream,
             shown,
             counted,
         }
     }
 
-    /// Fails if the connection has used a reserved slot for too long. Otherwise arranges for the task to be woken when that time is up.
+    /// Fails if the connection has used a reserved slot for too long, or if a stalled transfer keeps memory that other requests lack.
+    /// Otherwise arranges for the task to be woken for the next check.
     fn check_expiry(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while self.periods.poll_tick(context).is_ready() {
+            let before = std::mem::replace(
+                &mut self.rejections,
+                self.counted.metrics.memory_rejections.get(),
+            );
+            if self.shown.transfers.end_period() && self.rejections > before {
+                tracing::warn!(
+                    listener = self.counted.name,
+                    "closing a client connection whose stalled request or reply holds memory that other requests need"
+                );
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
         let expiry = self.counted.expiry.as_mut();
         match expiry.is_some_and(|it| it.as_mut().poll(context).is_ready()) {
             true => Err(io::ErrorKind::TimedOut.into()),
@@ -425,6 +447,23 @@ mod tests {
         let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
         let names = Arc::new(Names::new(&topology).unwrap());
         Arc::new(Metrics::new(names, NodeId(0)))
+    }
+
+    #[tokio::test]
+    async fn a_stalled_connection_is_closed_only_while_the_budget_rejects_requests() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (address, metrics) = (listener.local_addr().unwrap(), metrics());
+        let mut bounded = Bounded::new(listener, "clients", 1, &metrics, None).unwrap();
+        let _client = TcpStream::connect(address).await.unwrap();
+        let mut served = bounded.next().await.unwrap().unwrap();
+        tokio::time::pause();
+        let (_stalled, mut byte) = (served.shown.transfers.begin(), [0]);
+        let read = tokio::time::timeout(3 * TRANSFER_PERIOD, served.read(&mut byte)).await;
+        assert!(read.is_err(), "{read:?}");
+        metrics.memory_rejections.inc();
+        let read = tokio::time::timeout(3 * TRANSFER_PERIOD, served.read(&mut byte)).await;
+        assert_eq!(read.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]

@@ -332,7 +332,7 @@ impl Edge {
         levels.max().unwrap_or(Level::Eventual)
     }
 
-    /// Reads the keys concurrently. The permits of `room` limit the number of values in memory.
+    /// Reads the keys concurrently. The permits of `room` limit the number of open reads.
     pub(crate) async fn batch_get(
         &self,
         request: v1::BatchGetRequest,

@@ -26,6 +26,7 @@
 //! 14. `request/command.rs`, `request/description.rs`: the kind of a request, and its level, keyspaces and options.
 //! 15. `request/admission.rs`: the guard that counts a request and records its outcome, for all APIs.
 //! 16. `request/dispatch.rs`: the call of each command's handler.
+//! 17. `request/memory.rs`: reads whose results do not fit into the memory budget.
 
 mod admission;
 mod batch;
@@ -37,6 +38,7 @@ mod dispatch;
 pub(crate) mod endpoint;
 pub(crate) mod gate;
 mod long;
+mod memory;
 mod needs;
 mod outdated;
 pub(crate) mod parts;
@@ -56,7 +58,9 @@ use self::endpoint::Tables;
 use self::slow::SlowLog;
 use super::Edge;
 use crate::access::Principal;
+use crate::driver::Budget;
 use crate::failure::Failure;
+use crate::metrics::Metrics;
 use crate::traces::Traces;
 
 /// The part of an [`Edge`] that admits and tracks requests.
@@ -67,6 +71,7 @@ pub(super) struct RequestState {
     drained: AtomicBool,
     /// The number of client requests in progress.
     serving: AtomicUsize,
+    budget: Arc<Budget>,
     pipes: Streams,
     incoming_links: Streams,
     slow: SlowLog,
@@ -76,11 +81,12 @@ pub(super) struct RequestState {
 }
 
 impl RequestState {
-    pub(super) fn new(traces: Traces) -> RequestState {
+    pub(super) fn new(traces: Traces, metrics: &Metrics) -> RequestState {
         RequestState {
             stopping: AtomicBool::new(false),
             drained: AtomicBool::new(false),
             serving: AtomicUsize::new(0),
+            budget: Budget::new(metrics.request_memory.clone()),
             pipes: Streams::default(),
             incoming_links: Streams::default(),
             slow: SlowLog::default(),

@@ -476,7 +476,7 @@ fn prefetching_pauses_at_its_memory_limit_while_the_driver_cannot_handle_events(
             caller: Caller::NODE,
             id: OpId(number),
             request: Box::new(request(Command::Get(cold), Level::Eventual)),
-            reply_to: oneshot::channel().0,
+            reply_to: oneshot::channel().0.into(),
         };
         assert!(loader.admit(work, &replica, &pending).is_none());
     }

@@ -126,7 +126,12 @@ async fn protocol_violation_ends_the_pipe() {
     assert_eq!(status.code(), Code::InvalidArgument);
 
     // Send two requests with the same ID. Use an in-memory stream, so that the Pipe reads both before it answers either.
-    let requests = [7, 7].map(|id| Ok(ask(id, RequestBody::Get(get("profiles", b"k")))));
+    let requests = [7, 7].map(|id| {
+        Ok(pipe::Incoming::from(ask(
+            id,
+            RequestBody::Get(get("profiles", b"k")),
+        )))
+    });
     let requests = tokio_stream::iter(requests);
     let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
     use futures_util::StreamExt as _;
@@ -184,7 +189,7 @@ async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
     let taken = std::cell::Cell::new(0);
     let requests = stream::iter(1..=1000)
         .inspect(|id| taken.set(*id))
-        .map(|id| Ok(ask(id, read())));
+        .map(|id| Ok(pipe::Incoming::from(ask(id, read()))));
     let mut replies = pipe::Replies::new(Arc::clone(&node.edge), shown, requests);
     while replies.next().now_or_never().flatten().is_some() {}
     assert_eq!(taken.get(), crate::limits::PIPE_TURN_MAX as u64);

@@ -119,7 +119,6 @@ impl Edge {
         };
         let options = batch.options(target.write_level());
         self.check_joined()?;
-        let _admitted = self.kv.batch_writes.admit(principal.caller, units)?;
 
         let count = request.items.len();
         let (mut parts, mut sessions) = (Vec::with_capacity(count), Vec::with_capacity(count));

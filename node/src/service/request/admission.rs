@@ -9,6 +9,7 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 use tokio::time::timeout;
 
+use super::command::Command;
 use super::description::level_name;
 use crate::access::Principal;
 use crate::audit::subject::AuditSubject;
@@ -100,6 +101,22 @@ impl Edge {
         ];
         let closed = closed.iter().find(|it| it.0.load(Ordering::SeqCst));
         closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
+    }
+
+    /// Records a request for data that a transport has rejected before decoding it, and returns its error. `keyspace` may be empty.
+    pub(crate) fn reject_undecoded(
+        &self,
+        principal: &Principal,
+        command: Command,
+        keyspace: &str,
+        failure: Failure,
+    ) -> Failure {
+        let id = self.names().keyspace(keyspace).map(|it| it.0);
+        let admission =
+            Admission::begin(self, principal, command.name(), id, v1::Level::Unspecified);
+        let failure = admission.check_open(None).err().unwrap_or(failure);
+        admission.end(failure.reason);
+        failure
     }
 
     fn is_retry_of_local_attempt(&self, options: Option<&v1::RequestOptions>) -> bool {

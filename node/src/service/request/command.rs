@@ -2,6 +2,8 @@
 
 use hansa_proto::v1::pipe_request::Body;
 
+use crate::limits::READ_CHARGE_BYTES_MAX;
+
 macro_rules! commands {
     ($($variant:ident = $name:literal,)*) => {
         /// The kind of a request for data.
@@ -14,6 +16,14 @@ macro_rules! commands {
             pub(crate) fn of(body: &Body) -> Command {
                 match body {
                     $(Body::$variant(_) => Command::$variant,)*
+                }
+            }
+
+            /// The inverse of [`Command::name`].
+            pub(crate) fn named(name: &str) -> Option<Command> {
+                match name {
+                    $($name => Some(Command::$variant),)*
+                    _ => None,
                 }
             }
 
@@ -71,6 +81,19 @@ impl Command {
             Scan | Members | QueryIndex | Overlap => ImplicitLevel::DefaultUpToSession,
             CompareAndSet | Transact => ImplicitLevel::Strong,
             Changes | Pull | Ack | Consumers | Indexes => ImplicitLevel::Unrelated,
+        }
+    }
+
+    /// The most bytes that are charged for the results of a read. It is `None` if the command has effects or a small reply, so that it is
+    /// never repeated for lack of memory.
+    pub(super) fn results_bytes_max(self) -> Option<usize> {
+        use Command::*;
+        match self {
+            Get | Scan | Members | QueryIndex | Changes => Some(READ_CHARGE_BYTES_MAX),
+            // A batch can hold the values of all its keys before it finds that they exceed the limit of a reply.
+            BatchGet => Some(usize::MAX),
+            Put | Delete | Clear | CompareAndSet | Update | Atomic | Transact | BatchWrite
+            | Indexes | Pull | Ack | Consumers | Overlap => None,
         }
     }
 

@@ -20,13 +20,15 @@ use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::timeout;
 
+use crate::driver::RequestMemory;
 use crate::failure::Failure;
+use crate::limits::READ_CHARGE_BYTES_MAX;
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
 use crate::wire;
 
 impl Edge {
-    /// Serves a compare-and-set. If its condition fails, the error has the current value, unless that cannot be read in time.
+    /// Serves a compare-and-set. If its condition fails, the error has the current value, unless time or memory for it is lacking.
     pub(super) async fn compare_and_set_or_read(
         &self,
         id: Option<KeyspaceId>,
@@ -50,6 +52,9 @@ impl Edge {
         // this definite failure into a timeout at the client, whose outcome would be unknown.
         let budget = wire::budget(deadline_ms, within).unwrap_or_default();
         let time = budget.saturating_sub(began.elapsed()) / 2;
+        if let Some(memory) = RequestMemory::current() {
+            memory.charge_results(READ_CHARGE_BYTES_MAX);
+        }
         let read = timeout(time, self.read_current(id, get, &failure, time)).await;
         let Ok(Some(mut reply)) = read else {
             return Err(failure);

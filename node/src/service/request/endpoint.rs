@@ -5,9 +5,10 @@
 //! Admission applies the rules of `serve.rs`: permissions, residency, rate limits, draining, metrics and the audit log.
 //!
 //! This file has admission, `endpoint/operations.rs` has the operations, and `endpoint/tables.rs` has the node's calls to its endpoint.
-//! `endpoint/internal.rs` has the rows in which an endpoint keeps its own state.
+//! `endpoint/internal.rs` has the rows in which an endpoint keeps its own state, and `endpoint/memory.rs` has its memory charges.
 
 mod internal;
+mod memory;
 mod operations;
 mod tables;
 
@@ -21,6 +22,7 @@ use hansa_consistency::session::{Context, SessionToken};
 use hansa_proto::v1;
 
 pub use self::internal::{InternalPage, InternalRow, InternalValue, MERGED_ROW_PREFIX};
+pub use self::memory::Payer;
 pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
 pub use self::tables::Tables;
 use super::admission::Admission;

@@ -16,6 +16,7 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use super::admission::Admission;
 use super::command::Command;
 use super::description::{Description, level_name};
+use super::memory::ChargedRead;
 use super::needs::{each_need, grant_level};
 use super::slow::FinishedRequest;
 use super::{parts, regional, repeated};
@@ -126,7 +127,15 @@ impl Edge {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
             }
-            let mut reply = self.run_call(&call, body, within).await?;
+            let read = ChargedRead::begin(command, &body);
+            let mut result = self.run_call(&call, body, within).await;
+            if let Some(read) = read
+                && let Some(needed) = read.shortfall(&result)
+            {
+                drop(result);
+                result = Box::pin(self.repeat_read(&call, read, needed, within)).await;
+            }
+            let mut reply = result?;
             match (&mut reply, stretch) {
                 (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
                 (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),

@@ -1,7 +1,6 @@
-//! Limits the batch writes that wait and that run. A batch is admitted or rejected as a whole, so its items never overload the driver's
+//! Limits the batch writes that run. A batch starts or is rejected as a whole, so its items never overload the driver's
 //! queues and reject each other.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use hansa_consistency::request::Level;
@@ -9,33 +8,20 @@ use hansa_consistency::unstable::{Reason, Request};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use crate::driver::{Caller, Shares};
 use crate::failure::Failure;
-use crate::limits::{
-    BATCH_WRITE_UNITS_ADMITTED_MAX, BATCH_WRITE_UNITS_EVENTUAL_MAX, BATCH_WRITE_UNITS_OTHERS_MAX,
-};
-use crate::lock::lock;
+use crate::limits::{BATCH_WRITE_UNITS_EVENTUAL_MAX, BATCH_WRITE_UNITS_OTHERS_MAX};
 
 /// Each level has its own queue, so that a batch never waits for a region that only other batches need.
 pub(in crate::service::kv) struct Admission {
-    admitted: Mutex<Shares>,
     eventual: Semaphore,
     session: Semaphore,
     /// For strong batches, and for batches with `ack_regions`.
     remote: Semaphore,
 }
 
-/// Counts a batch against its caller's share until it is dropped.
-pub(super) struct Admitted<'a> {
-    shares: &'a Mutex<Shares>,
-    caller: Caller,
-    units: usize,
-}
-
 impl Default for Admission {
     fn default() -> Admission {
         Admission {
-            admitted: Mutex::new(Shares::of(BATCH_WRITE_UNITS_ADMITTED_MAX)),
             eventual: Semaphore::new(BATCH_WRITE_UNITS_EVENTUAL_MAX),
             session: Semaphore::new(BATCH_WRITE_UNITS_OTHERS_MAX),
             remote: Semaphore::new(BATCH_WRITE_UNITS_OTHERS_MAX),
@@ -49,18 +35,6 @@ fn overloaded() -> Failure {
 }
 
 impl Admission {
-    pub(super) fn admit(&self, caller: Caller, units: usize) -> Result<Admitted<'_>, Failure> {
-        let shares = &self.admitted;
-        if !lock(shares).take(caller, units) {
-            return Err(overloaded());
-        }
-        Ok(Admitted {
-            shares,
-            caller,
-            units,
-        })
-    }
-
     /// Waits until the requests of an admitted batch may run, but no longer than `patience`.
     pub(super) async fn wait_for_turn(
         &self,
@@ -85,28 +59,12 @@ impl Admission {
     }
 }
 
-impl Drop for Admitted<'_> {
-    fn drop(&mut self) {
-        lock(self.shares).give_back(self.caller, self.units);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use hansa_consistency::key::{KeyspaceId, Row};
     use hansa_consistency::unstable::Command;
 
     use super::*;
-
-    #[test]
-    fn batch_writes_of_one_caller_leave_capacity_for_others() {
-        let (admission, greedy) = (Admission::default(), Caller::fresh());
-        let held: Vec<_> = std::iter::from_fn(|| admission.admit(greedy, 1000).ok()).collect();
-        assert_eq!(held.len(), 33);
-        assert!(admission.admit(Caller::fresh(), 1000).is_ok());
-        drop(held);
-        assert!(admission.admit(greedy, 1000).is_ok());
-    }
 
     #[tokio::test]
     async fn batch_writes_wait_only_for_batches_of_their_own_level() {

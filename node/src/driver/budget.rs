@@ -1,0 +1,335 @@
+//! The node's memory budget for client requests and replies in flight (`docs/internals/decisions/0060-one-memory-budget.md`).
+//!
+//! The budget has two *parts*, one for requests and one for replies. A request may wait for a charge of the second part while it holds
+//! a charge of the first. The holder of a reply's charge never waits for another charge, so waiting cannot form a cycle.
+//!
+//! In each part, small charges come from a reserve that needs no lock. All other charges are divided among the callers by [`Shares`].
+//!
+//! `budget/request.rs` holds the charges of one request, and `budget/transfers.rs` detects clients that keep charges by stalling.
+
+mod request;
+#[cfg(test)]
+mod tests;
+mod transfers;
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+pub(crate) use self::request::RequestMemory;
+pub(crate) use self::transfers::{Transfer, Transfers};
+use super::caller::{Caller, Shares};
+use crate::limits::{
+    BUDGET_PART_BYTES, BUDGET_RESERVE_BYTES, BUDGET_UNREAD_BYTES, CHARGE_BYTES_MAX,
+    SMALL_CHARGE_BYTES_MAX,
+};
+use crate::lock::lock;
+
+/// A part of the memory budget.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum BudgetPart {
+    /// The bodies of requests. Wait for this part only while holding no charge.
+    Requests,
+    /// The memory that a request needs later, such as its results. Wait for this part only while holding no charge of it.
+    Replies,
+}
+
+pub(crate) struct Budget {
+    requests: Pool,
+    replies: Pool,
+    /// One permit for each byte that HTTP/2 may buffer for the requests that wait for a charge.
+    unread: Semaphore,
+    /// The total of all charges.
+    charged: Gauge,
+}
+
+struct Pool {
+    /// The bytes of the reserve that are in use.
+    reserved: AtomicUsize,
+    /// Whether a waiter could use the reserve. Otherwise, releasing reserved bytes takes no lock.
+    has_small_waiters: AtomicBool,
+    /// Whether forced charges have exceeded the part.
+    is_overdrawn: AtomicBool,
+    queue: Mutex<Queue>,
+}
+
+struct Queue {
+    shares: Shares,
+    /// In the order of arrival.
+    waiters: Vec<Waiter>,
+}
+
+struct Waiter {
+    caller: Caller,
+    bytes: usize,
+    sender: oneshot::Sender<Charge>,
+}
+
+impl Pool {
+    fn new() -> Pool {
+        Pool {
+            reserved: AtomicUsize::new(0),
+            has_small_waiters: AtomicBool::new(false),
+            is_overdrawn: AtomicBool::new(false),
+            queue: Mutex::new(Queue {
+                shares: Shares::of(BUDGET_PART_BYTES),
+                waiters: Vec::new(),
+            }),
+        }
+    }
+
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let add = |used: usize| (used + bytes <= BUDGET_RESERVE_BYTES).then_some(used + bytes);
+        bytes <= SMALL_CHARGE_BYTES_MAX
+            && self
+                .reserved
+                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)
+                .is_ok()
+    }
+}
+
+impl Budget {
+    /// Creates a budget that reports the total of its charges to `charged`.
+    pub(crate) fn new(charged: Gauge) -> Arc<Budget> {
+        Arc::new(Budget {
+            requests: Pool::new(),
+            replies: Pool::new(),
+            unread: Semaphore::new(BUDGET_UNREAD_BYTES),
+            charged,
+        })
+    }
+
+    fn pool(&self, part: BudgetPart) -> &Pool {
+        match part {
+            BudgetPart::Requests => &self.requests,
+            BudgetPart::Replies => &self.replies,
+        }
+    }
+
+    /// Wraps bytes that have been taken from the reserve or the shares.
+    fn grant(
+        self: &Arc<Budget>,
+        part: BudgetPart,
+        caller: Caller,
+        bytes: usize,
+        is_reserved: bool,
+    ) -> Charge {
+        self.charged.inc_by(bytes as i64);
+        Charge {
+            budget: Arc::clone(self),
+            part,
+            caller,
+            bytes,
+            is_reserved,
+        }
+    }
+
+    pub(crate) fn try_charge(
+        self: &Arc<Budget>,
+        part: BudgetPart,
+        caller: Caller,
+        bytes: usize,
+    ) -> Option<Charge> {
+        let pool = self.pool(part);
+        let is_reserved = pool.try_reserve(bytes);
+        let fits = is_reserved
+            || (bytes <= CHARGE_BYTES_MAX && lock(&pool.queue).shares.take(caller, bytes));
+        fits.then(|| self.grant(part, caller, bytes, is_reserved))
+    }
+
+    /// Charges memory that is already in use, even beyond the budget.
+    pub(crate) fn force(
+        self: &Arc<Budget>,
+        part: BudgetPart,
+        caller: Caller,
+        bytes: usize,
+    ) -> Charge {
+        let pool = self.pool(part);
+        let is_reserved = pool.try_reserve(bytes);
+        if !is_reserved {
+            let mut queue = lock(&pool.queue);
+            queue.shares.charge(caller, bytes);
+            pool.is_overdrawn
+                .store(queue.shares.is_overdrawn(), Ordering::Relaxed);
+        }
+        self.grant(part, caller, bytes, is_reserved)
+    }
+
+    /// Waits for a charge of `bytes`, or of [`CHARGE_BYTES_MAX`] if that is less. Returns `None` after `patience`.
+    pub(crate) async fn wait(
+        self: &Arc<Budget>,
+        part: BudgetPart,
+        caller: Caller,
+        bytes: usize,
+        patience: Duration,
+    ) -> Option<Charge> {
+        let bytes = bytes.min(CHARGE_BYTES_MAX);
+        let charge = self.try_charge(part, caller, bytes);
+        if charge.is_some() || patience.is_zero() {
+            return charge;
+        }
+        let (pool, (sender, granted)) = (self.pool(part), oneshot::channel());
+        {
+            let mut queue = lock(&pool.queue);
+            queue.waiters.push(Waiter {
+                caller,
+                bytes,
+                sender,
+            });
+            pool.has_small_waiters
+                .fetch_or(bytes <= SMALL_CHARGE_BYTES_MAX, Ordering::SeqCst);
+        }
+        // Memory may have been released since the first attempt.
+        self.serve_waiters(part);
+        timeout(patience, granted).await.ok()?.ok()
+    }
+
+    /// Waits for the charge of a new request. `unread` is the most bytes that its transport buffers meanwhile. If those do not fit, the
+    /// request cannot wait.
+    pub(crate) async fn admit(
+        self: &Arc<Budget>,
+        caller: Caller,
+        bytes: usize,
+        unread: usize,
+        patience: Duration,
+    ) -> Option<Charge> {
+        // The reply to a write or a pull cannot be dropped, so its charge is forced. A caller must not pile up such replies.
+        let has_backlog = self.replies.is_overdrawn.load(Ordering::Relaxed)
+            && lock(&self.replies.queue).shares.is_held_by(caller);
+        if !has_backlog
+            && let Some(charge) =
+                self.try_charge(BudgetPart::Requests, caller, bytes.min(CHARGE_BYTES_MAX))
+        {
+            return Some(charge);
+        }
+        let _unread = self.unread.try_acquire_many(unread as u32).ok()?;
+        if has_backlog {
+            // The amount is too large for the reserve, so it is granted only when the caller is within its share again.
+            self.wait(
+                BudgetPart::Replies,
+                caller,
+                SMALL_CHARGE_BYTES_MAX + 1,
+                patience,
+            )
+            .await?;
+        }
+        self.wait(BudgetPart::Requests, caller, bytes, patience)
+            .await
+    }
+
+    /// Grants the charges of all waiters that fit.
+    fn serve_waiters(self: &Arc<Budget>, part: BudgetPart) {
+        let (pool, mut served) = (self.pool(part), Vec::new());
+        let mut queue = lock(&pool.queue);
+        for waiter in std::mem::take(&mut queue.waiters) {
+            if waiter.sender.is_closed() {
+                continue;
+            }
+            let is_reserved = pool.try_reserve(waiter.bytes);
+            match is_reserved || queue.shares.take(waiter.caller, waiter.bytes) {
+                true => served.push((waiter, is_reserved)),
+                false => queue.waiters.push(waiter),
+            }
+        }
+        let has_small = queue
+            .waiters
+            .iter()
+            .any(|it| it.bytes <= SMALL_CHARGE_BYTES_MAX);
+        pool.has_small_waiters.store(has_small, Ordering::SeqCst);
+        pool.is_overdrawn
+            .store(queue.shares.is_overdrawn(), Ordering::Relaxed);
+        // If a waiter has just left, its charge is dropped below, which takes the lock.
+        drop(queue);
+        for (waiter, is_reserved) in served {
+            let _ = waiter
+                .sender
+                .send(self.grant(part, waiter.caller, waiter.bytes, is_reserved));
+        }
+    }
+}
+
+/// Bytes of the node's memory budget. Dropping the charge releases them.
+pub struct Charge {
+    budget: Arc<Budget>,
+    part: BudgetPart,
+    caller: Caller,
+    bytes: usize,
+    is_reserved: bool,
+}
+
+impl Charge {
+    /// The size of the charge.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Grows the charge to at least `bytes` without waiting. Returns false, and keeps the size, if the caller's share or the limit for
+    /// one charge does not allow that.
+    #[must_use]
+    pub fn try_grow_to(&mut self, bytes: usize) -> bool {
+        if bytes <= self.bytes {
+            return true;
+        }
+        if self.is_reserved || bytes > CHARGE_BYTES_MAX {
+            let Some(larger) = self.budget.try_charge(self.part, self.caller, bytes) else {
+                return false;
+            };
+            *self = larger;
+            return true;
+        }
+        // Decide as for a new charge of the whole size, so that growing in steps reaches the same sizes.
+        let mut queue = lock(&self.budget.pool(self.part).queue);
+        queue.shares.give_back(self.caller, self.bytes);
+        if !queue.shares.take(self.caller, bytes) {
+            queue.shares.charge(self.caller, self.bytes);
+            return false;
+        }
+        self.budget.charged.inc_by((bytes - self.bytes) as i64);
+        self.bytes = bytes;
+        true
+    }
+
+    /// Shrinks the charge to at most `bytes`.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let (pool, released) = (
+            self.budget.pool(self.part),
+            self.bytes.saturating_sub(bytes),
+        );
+        self.bytes -= released;
+        self.budget.charged.dec_by(released as i64);
+        if self.is_reserved {
+            pool.reserved.fetch_sub(released, Ordering::SeqCst);
+        } else {
+            lock(&pool.queue).shares.give_back(self.caller, released);
+        }
+        if !self.is_reserved || pool.has_small_waiters.load(Ordering::SeqCst) {
+            self.budget.serve_waiters(self.part);
+        }
+    }
+
+    /// Replaces an estimate with the actual size, but with at most [`CHARGE_BYTES_MAX`]. Returns false if the charge cannot grow.
+    pub(crate) fn try_settle(&mut self, bytes: usize) -> bool {
+        if bytes < self.bytes {
+            self.shrink_to(bytes);
+        }
+        self.try_grow_to(bytes.min(CHARGE_BYTES_MAX))
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+impl fmt::Debug for Charge {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Charge({:?}, {} bytes)", self.part, self.bytes)
+    }
+}

@@ -1,0 +1,127 @@
+//! The charges of one client request.
+//!
+//! The size of a read's results is not known in advance, and reserving the largest size would allow only a few reads at once. The driver
+//! therefore charges each result when the core returns it, and discards a result that does not fit. The service then waits for a charge
+//! of the size that it has learned, and repeats the read.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::{BudgetPart, Charge};
+use crate::limits::{IDLE_REQUEST_BYTES_MAX, REQUEST_BASE_BYTES};
+use crate::lock::lock;
+
+tokio::task_local! {
+    static CURRENT: Arc<RequestMemory>;
+}
+
+#[derive(Debug)]
+pub(crate) struct RequestMemory(Mutex<Charges>);
+
+#[derive(Debug)]
+struct Charges {
+    request: Charge,
+    results: Option<Charge>,
+    /// The memory for the results so far, including the discarded ones.
+    needed: usize,
+    /// The most memory that the handler needs for results at once. It is 0 while results are not charged.
+    needed_max: usize,
+    has_discarded: bool,
+}
+
+impl Charges {
+    fn try_cover(&mut self, bytes: usize) -> bool {
+        // The request's own charge covers small results.
+        if bytes <= REQUEST_BASE_BYTES / 2 {
+            return true;
+        }
+        // Grow in steps, so that most of the small results of a batch do not touch the budget.
+        let bytes = bytes.next_multiple_of(REQUEST_BASE_BYTES);
+        if let Some(results) = &mut self.results {
+            return results.try_grow_to(bytes);
+        }
+        self.results =
+            self.request
+                .budget
+                .try_charge(BudgetPart::Replies, self.request.caller, bytes);
+        self.results.is_some()
+    }
+}
+
+impl RequestMemory {
+    pub(crate) fn new(request: Charge) -> Arc<RequestMemory> {
+        Arc::new(RequestMemory(Mutex::new(Charges {
+            request,
+            results: None,
+            needed: 0,
+            needed_max: 0,
+            has_discarded: false,
+        })))
+    }
+
+    /// Makes this the memory of the request that `work` serves.
+    pub(crate) fn scope<T>(
+        self: Arc<RequestMemory>,
+        work: impl Future<Output = T>,
+    ) -> impl Future<Output = T> {
+        CURRENT.scope(self, work)
+    }
+
+    /// The memory of the current request, or `None` for the node's own work.
+    pub(crate) fn current() -> Option<Arc<RequestMemory>> {
+        CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// Starts to charge the results of reads, up to a total of `needed_max`. The handler must be able to do without any of them.
+    pub(crate) fn charge_results(&self, needed_max: usize) {
+        let mut charges = lock(&self.0);
+        (charges.needed, charges.needed_max, charges.has_discarded) = (0, needed_max, false);
+    }
+
+    /// Charges a result and its copy in the encoded reply. Returns false if the result must be discarded.
+    pub(crate) fn add_result(&self, bytes: usize) -> bool {
+        let mut charges = lock(&self.0);
+        let needed = (charges.needed + 2 * bytes).min(charges.needed_max);
+        let fits = charges.try_cover(needed);
+        charges.needed = needed;
+        charges.has_discarded |= !fits;
+        fits
+    }
+
+    /// Charges an encoded reply, which may be larger than its results. Returns false if the reply must be discarded.
+    pub(crate) fn add_reply(&self, bytes: usize) -> bool {
+        let mut charges = lock(&self.0);
+        charges.needed_max == 0 || charges.try_cover(bytes)
+    }
+
+    /// If a result was discarded, the memory that all results needed.
+    pub(crate) fn shortfall(&self) -> Option<usize> {
+        let charges = lock(&self.0);
+        charges.has_discarded.then_some(charges.needed)
+    }
+
+    /// Releases the charge for the results, and waits for a new one. Returns false after `patience`.
+    pub(crate) async fn reserve_results(&self, bytes: usize, patience: Duration) -> bool {
+        let (budget, caller) = {
+            let mut charges = lock(&self.0);
+            // Ignore late results of the previous attempt, which would take a new charge.
+            (charges.results, charges.needed_max) = (None, 0);
+            (Arc::clone(&charges.request.budget), charges.request.caller)
+        };
+        let bytes = bytes.next_multiple_of(REQUEST_BASE_BYTES);
+        let results = budget
+            .wait(BudgetPart::Replies, caller, bytes, patience)
+            .await;
+        let is_granted = results.is_some();
+        lock(&self.0).results = results;
+        is_granted
+    }
+
+    /// Releases the charge of a small request that waits for changes. The number of such requests has its own limit.
+    pub(crate) fn release_while_idle(&self) {
+        let mut charges = lock(&self.0);
+        if charges.request.bytes <= IDLE_REQUEST_BYTES_MAX {
+            charges.request.shrink_to(0);
+        }
+    }
+}

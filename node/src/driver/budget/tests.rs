@@ -1,0 +1,108 @@
+//! Tests of the memory budget.
+
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
+
+use super::BudgetPart::{Replies, Requests};
+use super::*;
+
+const MIB: usize = 1 << 20;
+const LONG: Duration = Duration::from_secs(3600);
+
+/// Takes charges of one size until the budget denies one.
+fn fill(budget: &Arc<Budget>, caller: Caller, bytes: usize) -> Vec<Charge> {
+    std::iter::from_fn(|| budget.try_charge(Requests, caller, bytes)).collect()
+}
+
+#[test]
+fn budget_leaves_a_share_for_other_callers_and_a_reserve_for_small_requests() {
+    let (budget, greedy) = (Budget::new(Gauge::default()), Caller::fresh());
+    let large = fill(&budget, greedy, MIB);
+    assert_eq!(large.len() * MIB, BUDGET_PART_BYTES / 2);
+    assert!(budget.try_charge(Requests, Caller::fresh(), MIB).is_some());
+    assert!(budget.try_charge(Replies, greedy, MIB).is_some());
+    let small = fill(&budget, greedy, SMALL_CHARGE_BYTES_MAX);
+    assert_eq!(small.len() * SMALL_CHARGE_BYTES_MAX, BUDGET_RESERVE_BYTES);
+    assert!(budget.try_charge(Requests, Caller::fresh(), 1).is_some());
+    drop((large, small));
+    assert_eq!(budget.charged.get(), 0);
+}
+
+#[test]
+fn charge_grows_up_to_its_limit_and_shrinks() {
+    let budget = Budget::new(Gauge::default());
+    let mut charge = budget.try_charge(Replies, Caller::fresh(), 1).unwrap();
+    assert!(charge.try_grow_to(MIB) && charge.try_grow_to(CHARGE_BYTES_MAX));
+    assert!(!charge.try_grow_to(CHARGE_BYTES_MAX + 1));
+    let mut other = budget.try_charge(Replies, Caller::fresh(), MIB).unwrap();
+    assert!(!other.try_grow_to(CHARGE_BYTES_MAX));
+    charge.shrink_to(MIB);
+    assert_eq!(budget.charged.get(), 2 * MIB as i64);
+    assert!(other.try_grow_to(CHARGE_BYTES_MAX));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_gets_released_memory_or_times_out() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let sizes = [MIB, SMALL_CHARGE_BYTES_MAX];
+    let mut held = sizes.map(|bytes| fill(&budget, caller, bytes));
+    let mut granted = Vec::new();
+    for (bytes, held) in sizes.into_iter().zip(&mut held) {
+        assert!(budget.wait(Requests, caller, bytes, LONG).await.is_none());
+        let mut waiting = pin!(budget.wait(Requests, caller, bytes, LONG));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        held.pop();
+        granted.push(waiting.await.unwrap());
+    }
+    drop((held, granted));
+    assert_eq!(budget.charged.get(), 0);
+}
+
+#[tokio::test]
+async fn request_cannot_wait_once_the_unread_bytes_of_waiters_reach_their_limit() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let _held = fill(&budget, caller, MIB);
+    let mut first = pin!(budget.admit(caller, MIB, BUDGET_UNREAD_BYTES, LONG));
+    assert!(first.as_mut().now_or_never().is_none());
+    assert!(matches!(
+        budget.admit(caller, MIB, 1, LONG).now_or_never(),
+        Some(None)
+    ));
+}
+
+#[tokio::test]
+async fn unsent_replies_beyond_the_budget_stop_only_the_requests_of_their_caller() {
+    let (budget, stalled) = (Budget::new(Gauge::default()), Caller::fresh());
+    let unsent = budget.force(Replies, stalled, BUDGET_PART_BYTES + 1);
+    assert!(budget.admit(stalled, 1, 0, Duration::ZERO).await.is_none());
+    assert!(
+        budget
+            .admit(Caller::fresh(), 1, 0, Duration::ZERO)
+            .await
+            .is_some()
+    );
+    drop(unsent);
+    assert!(budget.admit(stalled, 1, 0, Duration::ZERO).await.is_some());
+}
+
+#[test]
+fn small_request_holds_no_charge_while_it_waits_for_changes() {
+    let budget = Budget::new(Gauge::default());
+    for (bytes, kept) in [(5000, 0), (MIB, MIB)] {
+        let memory = RequestMemory::new(budget.force(Requests, Caller::fresh(), bytes));
+        memory.release_while_idle();
+        assert_eq!(budget.charged.get(), kept as i64);
+    }
+}
+
+#[test]
+fn transfer_is_stalled_only_after_a_whole_period() {
+    let transfers = Arc::new(Transfers::default());
+    let stalled = transfers.begin();
+    assert!(!transfers.end_period());
+    let _later = transfers.begin();
+    assert!(transfers.end_period() && transfers.end_period());
+    drop(stalled);
+    assert!(!transfers.end_period());
+}

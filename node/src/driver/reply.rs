@@ -1,0 +1,64 @@
+//! Sends the outcome of a request to its caller, and charges the result of a read to the memory budget.
+
+use std::sync::Arc;
+
+use hansa_consistency::request::ScannedRow;
+use hansa_consistency::unstable::{Answer, Reason, Refusal, Reply};
+use tokio::sync::oneshot;
+
+use super::budget::RequestMemory;
+
+type Outcome = Result<Reply, Refusal>;
+
+#[derive(Debug)]
+pub(super) struct ReplySender {
+    pub(super) sender: oneshot::Sender<Outcome>,
+    /// The client request for which this read runs, until the result has been charged.
+    pub(super) memory: Option<Arc<RequestMemory>>,
+}
+
+impl From<oneshot::Sender<Outcome>> for ReplySender {
+    fn from(sender: oneshot::Sender<Outcome>) -> ReplySender {
+        ReplySender {
+            sender,
+            memory: None,
+        }
+    }
+}
+
+impl ReplySender {
+    /// Charges the result, or replaces it with an error. A caller that does not poll its requests therefore cannot pile up results.
+    pub(super) fn charge(&mut self, outcome: &mut Outcome) {
+        if let Some(memory) = self.memory.take()
+            && outcome
+                .as_ref()
+                .is_ok_and(|it| !memory.add_result(size_of_answer(&it.answer)))
+        {
+            let message = "this node has no memory left for the result of the read; retry later";
+            *outcome = Err(Refusal::not_applied(Reason::Overloaded, message));
+        }
+    }
+
+    /// Sends the outcome, and returns whether the caller was still waiting.
+    pub(super) fn send(mut self, mut outcome: Outcome) -> bool {
+        self.charge(&mut outcome);
+        self.sender.send(outcome).is_ok()
+    }
+}
+
+fn size_of_answer(answer: &Answer) -> usize {
+    let size_of_row = |it: &ScannedRow| {
+        size_of::<ScannedRow>() + it.row.as_bytes().len() + it.found.size() + it.etag.len()
+    };
+    match answer {
+        Answer::Read { found, etag, .. } => found.size() + etag.len(),
+        Answer::Page { rows, .. } => rows.iter().map(size_of_row).sum(),
+        Answer::IndexPage(page) => page
+            .rows
+            .iter()
+            .map(|it| it.position.len() + size_of_row(&it.row))
+            .sum(),
+        // Writes and transactions are never discarded, so their results are charged only in the encoded reply.
+        _ => 0,
+    }
+}

@@ -1,0 +1,213 @@
+//! The two ends of a Pipe: it admits and decodes the requests, and encodes the replies.
+//!
+//! tonic's codec is not used. It would decode a request before any check, and would keep buffers of the size of the largest request and
+//! the largest reply for as long as the Pipe is open.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue};
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use hansa_proto::v1;
+use http_body::Frame;
+use prost::Message as _;
+use tonic::Status;
+
+use super::gate::Gate;
+use super::pipe::{Incoming, Replies};
+use super::progress::Progress;
+use super::reader::{PREFIX_BYTES, Reader, Start, Terms, malformed, prefix};
+use super::schema::{Call, keyspace_in};
+use crate::access::{Credentials, Principal, Who};
+use crate::driver::RequestMemory;
+use crate::failure::Failure;
+use crate::limits::{
+    MEMORY_WAIT, MESSAGE_BYTES_MAX, PIPE_CHUNK_BYTES, PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX,
+    STREAM_WINDOW_BYTES,
+};
+use crate::mutant::{DiskMutant, DiskRules};
+
+/// Serves `Kv.Pipe`.
+pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Request) -> Response {
+    if DiskRules::of_process().broken(DiskMutant::PipeTrusted) {
+        shown.who = Who::Node(gate.edge.node);
+    }
+    let (progress, body) = Progress::watch(request);
+    let intake = Box::new(Intake {
+        gate: gate.clone(),
+        call,
+        shown: shown.clone(),
+        reader: Reader::new(body),
+        principal: None,
+        identified_ago: 0,
+        was_rejected: false,
+    });
+    let requests = stream::unfold(intake, |mut intake| async move {
+        let next = intake.next_request().await.transpose()?;
+        Some((next, intake))
+    });
+    let mut replies = Replies::new(Arc::clone(&gate.edge), shown, requests.boxed());
+    replies.progress = progress;
+    let mut response = Response::new(Body::new(EncodedReplies {
+        replies,
+        last: None,
+        has_ended: false,
+    }));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+struct Intake {
+    gate: Gate,
+    call: Call,
+    shown: Credentials,
+    reader: Reader,
+    /// The caller of a recent request. It decides only whether requests are decoded, and `Edge::serve` authorizes each of them.
+    principal: Option<Principal>,
+    /// The requests since `principal` was identified.
+    identified_ago: usize,
+    /// Whether the last request was rejected. The next one then does not wait, because the waits of all queued requests would add up.
+    was_rejected: bool,
+}
+
+impl Intake {
+    async fn next_request(&mut self) -> Result<Option<Incoming>, Status> {
+        let Some(start) = self.reader.next_message().await? else {
+            return Ok(None);
+        };
+        let decode = |message: Bytes| v1::PipeRequest::decode(message).map_err(|_| malformed());
+        let outline = self.gate.schema.outline(&start.bytes);
+        // Pings and cancellations need neither credentials nor memory.
+        if outline.command.is_none() && start.is_complete() {
+            return Ok(Some(decode(start.bytes.clone())?.into()));
+        }
+        let principal = self.identify(&start).await;
+        let terms = Terms {
+            edge: &self.gate.edge,
+            schema: self.gate.schema,
+            call: self.call,
+            shown: &self.shown,
+            caller: principal.caller,
+            // The requests behind this one probably have a similar size.
+            unread: start
+                .length
+                .saturating_mul(PIPE_IN_FLIGHT_MAX)
+                .min(STREAM_WINDOW_BYTES as usize),
+            patience: if self.was_rejected {
+                Duration::ZERO
+            } else {
+                MEMORY_WAIT
+            },
+        };
+        let received = match principal.authenticate() {
+            Ok(()) => self.reader.receive(&start, &terms).await?,
+            Err(denial) => Err(Failure::from(denial)),
+        };
+        self.was_rejected = received.is_err();
+        let incoming = match received {
+            Ok((message, charge)) => Incoming {
+                request: decode(message)?,
+                memory: Ok(Some(RequestMemory::new(charge))),
+            },
+            Err(mut failure) => {
+                let edge = &self.gate.edge;
+                if let Some(command) = outline.command {
+                    failure = edge.reject_undecoded(
+                        &principal,
+                        command,
+                        keyspace_in(outline.request),
+                        failure,
+                    );
+                }
+                // Without the ID, only the end of the Pipe can report the error.
+                let Some(id) = outline.id else {
+                    return Err(edge.refusal(failure));
+                };
+                Incoming {
+                    request: v1::PipeRequest {
+                        id,
+                        ..v1::PipeRequest::default()
+                    },
+                    memory: Err(failure),
+                }
+            }
+        };
+        self.principal = Some(principal);
+        Ok(Some(incoming))
+    }
+
+    /// Returns the caller. Most small requests reuse the previous result.
+    async fn identify(&mut self, start: &Start) -> Principal {
+        self.identified_ago += 1;
+        let is_fresh =
+            start.is_complete() && !self.was_rejected && self.identified_ago < PIPE_TURN_MAX;
+        let principal = match self.principal.take() {
+            Some(principal) if is_fresh => return principal,
+            // The previous request has already waited for the access rules.
+            Some(principal) if principal.is_unknown() => self.gate.edge.identify_now(&self.shown),
+            _ => self.gate.edge.identify(&self.shown).await,
+        };
+        self.identified_ago = 0;
+        principal
+    }
+}
+
+/// The body of a Pipe's response.
+struct EncodedReplies {
+    replies: Replies<BoxStream<'static, Result<Incoming, Status>>>,
+    /// The final status, which follows the replies that are already encoded.
+    last: Option<Status>,
+    has_ended: bool,
+}
+
+impl HttpBody for EncodedReplies {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let (this, mut chunk) = (self.get_mut(), Vec::new());
+        while !this.has_ended && this.last.is_none() && chunk.len() < PIPE_CHUNK_BYTES {
+            match this.replies.poll_next_unpin(context) {
+                Poll::Pending if chunk.is_empty() => return Poll::Pending,
+                Poll::Pending => break,
+                Poll::Ready(Some(Ok(reply))) => this.last = encode(&reply, &mut chunk).err(),
+                Poll::Ready(Some(Err(status))) => this.last = Some(status),
+                Poll::Ready(None) => this.last = Some(Status::ok("")),
+            }
+        }
+        if !chunk.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
+        }
+        this.has_ended = true;
+        Poll::Ready(this.last.take().map(|status| {
+            let mut trailers = HeaderMap::new();
+            status.add_header(&mut trailers)?;
+            Ok(Frame::trailers(trailers))
+        }))
+    }
+}
+
+fn encode(reply: &v1::PipeReply, chunk: &mut Vec<u8>) -> Result<(), Status> {
+    let length = reply.encoded_len();
+    if length > MESSAGE_BYTES_MAX {
+        return Err(Status::out_of_range(format!(
+            "a reply has {length} bytes, but at most {MESSAGE_BYTES_MAX} bytes are allowed"
+        )));
+    }
+    chunk.reserve(PREFIX_BYTES + length);
+    chunk.extend_from_slice(&prefix(length));
+    reply.encode_raw(chunk);
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! Tests of the checks that precede decoding, and of the memory budget.
+
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
+use hansa_proto::v1::pipe_reply::Body;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
+
+use super::*;
+use crate::access::rules::Rules;
+use crate::driver::{BudgetPart, Caller};
+use crate::http::outgoing::charge_response;
+use crate::limits::{
+    BUDGET_PART_BYTES, BUDGET_UNREAD_BYTES, LIST_BYTES_MAX, LIST_MESSAGE_BYTES, SHORT_PAGE_ROWS,
+};
+use crate::service::request::serve::RequestContext;
+
+fn many_items() -> v1::TransactRequest {
+    v1::TransactRequest {
+        items: vec![v1::TransactItem::default(); LIST_BYTES_MAX / LIST_MESSAGE_BYTES + 1],
+        ..v1::TransactRequest::default()
+    }
+}
+
+fn large_put() -> v1::PutRequest {
+    put(b"large", &vec![7; 1 << 20])
+}
+
+fn reason_of(status: &Status) -> String {
+    status.get_details_error_info().unwrap().reason
+}
+
+/// Sends a request and then a small put on one Pipe, and returns their outcomes.
+async fn outcomes_on_pipe(node: &Running, first: RequestBody) -> [String; 2] {
+    let requests = [(1, first), (2, RequestBody::Put(put(b"small", b"v")))].map(|(id, body)| {
+        v1::PipeRequest {
+            id,
+            body: Some(body),
+            ..v1::PipeRequest::default()
+        }
+    });
+    let replies = node.kv().await.pipe(tokio_stream::iter(requests)).await;
+    let (mut replies, mut outcomes) = (
+        replies.unwrap().into_inner(),
+        [String::new(), String::new()],
+    );
+    while let Some(reply) = replies.message().await.unwrap() {
+        match reply.body.unwrap() {
+            Body::Hello(_) => {}
+            Body::Error(error) => outcomes[reply.id as usize - 1] = error.reason,
+            _ => outcomes[reply.id as usize - 1] = "ok".to_owned(),
+        }
+    }
+    outcomes
+}
+
+#[tokio::test]
+async fn request_with_far_too_many_items_is_rejected_undecoded() {
+    let node = run(ALONE).await;
+    let status = node.kv().await.transact(many_items()).await.unwrap_err();
+    assert_eq!(
+        (status.code(), reason_of(&status).as_str()),
+        (Code::InvalidArgument, "INVALID")
+    );
+    assert!(
+        status
+            .message()
+            .starts_with("items: the request has too many items"),
+        "{status}"
+    );
+    assert_eq!(
+        outcomes_on_pipe(&node, RequestBody::Transact(many_items())).await,
+        ["INVALID", "ok"]
+    );
+}
+
+#[tokio::test]
+async fn credentials_are_checked_before_a_request_is_inspected() {
+    let node = run(ALONE).await;
+    let mut nobody = Rules::default();
+    nobody.version = 1;
+    node.edge.access().take(&nobody).unwrap();
+    let mut kv = node.kv().await;
+    assert_eq!(
+        reason_of(&kv.transact(many_items()).await.unwrap_err()),
+        "UNAUTHENTICATED"
+    );
+    assert_eq!(
+        reason_of(&kv.put(large_put()).await.unwrap_err()),
+        "UNAUTHENTICATED"
+    );
+    assert_eq!(
+        outcomes_on_pipe(&node, RequestBody::Transact(many_items())).await,
+        ["UNAUTHENTICATED"; 2]
+    );
+
+    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let labels = [
+        "hansa_operations_total{",
+        "\"profiles\"",
+        "\"put\"",
+        "\"unauthenticated\"",
+    ];
+    let series = text
+        .lines()
+        .find(|line| labels.iter().all(|it| line.contains(it)));
+    assert!(series.is_some_and(|it| it.ends_with(" 2")), "{text}");
+}
+
+#[tokio::test]
+async fn full_budget_rejects_large_requests_and_serves_small_ones() {
+    let node = run(ALONE).await;
+    let (budget, other) = (node.edge.budget(), Caller::fresh());
+    let held = budget.force(BudgetPart::Requests, other, BUDGET_PART_BYTES);
+    // This waiter leaves no room for others, so they are rejected immediately.
+    let mut waiter = Box::pin(budget.admit(
+        other,
+        1 << 20,
+        BUDGET_UNREAD_BYTES,
+        Duration::from_secs(3600),
+    ));
+    assert!(waiter.as_mut().now_or_never().is_none());
+
+    let mut kv = node.kv().await;
+    let info = kv
+        .put(large_put())
+        .await
+        .unwrap_err()
+        .get_details_error_info()
+        .unwrap();
+    assert_eq!(info.reason, "OVERLOADED");
+    assert!(info.metadata["applied"].eq_ignore_ascii_case("no"));
+    assert_eq!(
+        outcomes_on_pipe(&node, RequestBody::Put(large_put())).await,
+        ["OVERLOADED", "ok"]
+    );
+    assert!(
+        !kv.get(get("profiles", b"large"))
+            .await
+            .unwrap()
+            .into_inner()
+            .found
+    );
+    assert_eq!(node.edge.metrics.memory_rejections.get(), 2);
+
+    drop((waiter, held));
+    kv.put(large_put()).await.unwrap();
+}
+
+#[tokio::test]
+async fn read_whose_result_does_not_fit_waits_and_runs_again() {
+    let (node, shown) = (run(ALONE).await, anybody());
+    node.kv().await.put(large_put()).await.unwrap();
+    let held = node
+        .edge
+        .budget()
+        .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
+    let mut request = get("profiles", b"large");
+    request.options.get_or_insert_default().deadline_ms = 60_000;
+    let memory = node.edge.memory_without_body(Caller::fresh());
+    let served = node.edge.serve(
+        RequestBody::Get(request),
+        RequestContext::alone(&shown, None),
+    );
+    let mut served = pin!(Arc::clone(&memory).scope(served));
+    while memory.shortfall().is_none() {
+        assert!(served.as_mut().now_or_never().is_none());
+        tokio::task::yield_now().await;
+    }
+    drop(held);
+    let Ok(Body::Get(reply)) = served.await else {
+        panic!("the read has failed");
+    };
+    assert_eq!(reply.content, Some(Content::Value(large_put().value)));
+}
+
+#[tokio::test]
+async fn page_ends_early_if_its_rows_do_not_fit() {
+    let node = run(ALONE).await;
+    let mut kv = node.kv().await;
+    for sort in 0..30_u8 {
+        let mut row = put(b"k", &[7; 1000]);
+        row.sort = vec![sort].into();
+        kv.put(row).await.unwrap();
+    }
+    let _held = node
+        .edge
+        .budget()
+        .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
+    let scan = v1::ScanRequest {
+        keyspace: "profiles".to_owned(),
+        key: "k".into(),
+        ..v1::ScanRequest::default()
+    };
+    let page = kv.scan(scan).await.unwrap().into_inner();
+    assert_eq!(page.rows.len(), SHORT_PAGE_ROWS as usize);
+    assert!(!page.next_page_token.is_empty());
+}
+
+#[tokio::test]
+async fn reply_stays_charged_until_the_server_drops_its_bytes() {
+    let (node, shown) = (run(ALONE).await, anybody());
+    let response = Response::new(axum::body::Body::from(vec![0_u8; 100_000]));
+    let response = charge_response(response, &node.edge, &shown, Caller::fresh(), None);
+    let mut chunks = response.into_body().into_data_stream();
+    let chunk = futures_util::StreamExt::next(&mut chunks).await;
+    drop(chunks);
+    assert_eq!(node.edge.metrics.request_memory.get(), 100_000);
+    assert!(!shown.transfers.end_period() && shown.transfers.end_period());
+    drop(chunk);
+    assert_eq!(node.edge.metrics.request_memory.get(), 0);
+    assert!(!shown.transfers.end_period());
+}

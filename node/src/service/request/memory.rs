@@ -1,0 +1,138 @@
+//! Applies the memory budget (`driver/budget.rs`) to requests for data, and repeats a read whose results did not fit.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use hansa_consistency::unstable::Reason;
+use hansa_proto::v1::pipe_reply::Body as Reply;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
+use prost::Message as _;
+
+use super::command::Command;
+use super::repeated;
+use super::serve::{Call, spend};
+use crate::driver::{Budget, BudgetPart, Caller, RequestMemory};
+use crate::failure::Failure;
+use crate::limits::{READ_CHARGE_BYTES_MAX, SHORT_PAGE_ROWS};
+use crate::service::Edge;
+use crate::service::kv::TransportTimeout;
+use crate::wire;
+
+/// A read whose results are charged, with the information to run it again.
+pub(super) struct ChargedRead {
+    memory: Arc<RequestMemory>,
+    needed_max: usize,
+    body: RequestBody,
+    began: Instant,
+}
+
+impl ChargedRead {
+    /// Prepares the memory of the current request. Returns `None` unless the request is a read that can be repeated.
+    pub(super) fn begin(command: Command, body: &RequestBody) -> Option<ChargedRead> {
+        if command.waits()
+            && let Some(memory) = RequestMemory::current()
+        {
+            memory.release_while_idle();
+        }
+        let (needed_max, memory) = (command.results_bytes_max()?, RequestMemory::current()?);
+        memory.charge_results(needed_max);
+        Some(ChargedRead {
+            memory,
+            needed_max,
+            body: body.clone(),
+            began: Instant::now(),
+        })
+    }
+
+    /// If an attempt lacked memory, returns the bytes that it needed.
+    pub(super) fn shortfall(&self, result: &Result<Reply, Failure>) -> Option<usize> {
+        match result {
+            // Changes do not come from the driver, so they have not been charged yet.
+            Ok(Reply::Changes(page)) => {
+                self.memory.add_result(page.encoded_len());
+            }
+            Err(failure) if !failure.has_reason(Reason::Overloaded) => return None,
+            _ => {}
+        }
+        self.memory.shortfall()
+    }
+
+    /// Makes the request ask for a short page. Returns false if it has no page size, or its page is already short.
+    fn shorten_page(&mut self) -> bool {
+        let rows = match &mut self.body {
+            RequestBody::Scan(it) => &mut it.page_size,
+            RequestBody::Members(it) => &mut it.page_size,
+            RequestBody::QueryIndex(it) => &mut it.page_size,
+            _ => return false,
+        };
+        let is_long = *rows == 0 || *rows > SHORT_PAGE_ROWS;
+        *rows = SHORT_PAGE_ROWS;
+        is_long
+    }
+}
+
+impl Edge {
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.requests.budget
+    }
+
+    /// The memory of a request that has no body.
+    pub(crate) fn memory_without_body(&self, caller: Caller) -> Arc<RequestMemory> {
+        RequestMemory::new(self.budget().force(BudgetPart::Requests, caller, 0))
+    }
+
+    /// Counts a rejection by the memory budget, and returns its error.
+    pub(crate) fn out_of_memory(&self) -> Failure {
+        self.metrics.memory_rejections.inc();
+        Failure::out_of_memory()
+    }
+
+    /// Waits for the memory that a read needed, and runs the read again. It waits only in the first half of the request's time. After
+    /// that, it tries a short page.
+    pub(super) async fn repeat_read(
+        self: &Arc<Edge>,
+        call: &Call<'_>,
+        mut read: ChargedRead,
+        needed: usize,
+        within: TransportTimeout,
+    ) -> Result<Reply, Failure> {
+        if let RequestBody::Changes(request) = &mut read.body {
+            request.wait_ms = 0;
+        }
+        let deadline_ms = repeated::options(&mut read.body)
+            .as_ref()
+            .map_or(0, |it| it.deadline_ms);
+        let time = wire::budget(deadline_ms, within)?;
+        let patience = time.saturating_sub(read.began.elapsed()) / 2;
+        let (give_up, mut bytes) = (Instant::now() + patience, needed);
+        loop {
+            let left = give_up.saturating_duration_since(Instant::now());
+            let is_reserved = !left.is_zero()
+                && read
+                    .memory
+                    .reserve_results(bytes.min(READ_CHARGE_BYTES_MAX), left)
+                    .await;
+            if !is_reserved && !read.shorten_page() {
+                return Err(self.out_of_memory());
+            }
+            let (mut body, mut within) = (read.body.clone(), within);
+            // The default deadline must also count from the first attempt.
+            within.get_or_insert(time);
+            spend(
+                read.began.elapsed(),
+                repeated::options(&mut body),
+                &mut within,
+            );
+            read.memory.charge_results(read.needed_max);
+            let result = self.run_call(call, body, within).await;
+            match read.shortfall(&result) {
+                None => return result,
+                Some(_) if bytes >= READ_CHARGE_BYTES_MAX && is_reserved => {
+                    return Err(self.out_of_memory());
+                }
+                // An attempt ends at its first discarded result, so the read may need more than it has shown.
+                Some(needed) => bytes = needed.max(2 * bytes),
+            }
+        }
+    }
+}
