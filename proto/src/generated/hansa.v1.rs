@@ -4321,7 +4321,8 @@ pub struct StatusReply {
     /// DynamoDB API.
     #[prost(string, repeated, tag = "61")]
     pub table_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A warning with advice for each keyspace whose restore has not finished.
+    /// A warning with advice for each keyspace whose restore has not finished, and for each consumer that may have
+    /// skipped changes after a restore.
     #[prost(string, repeated, tag = "62")]
     pub restore_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4546,7 +4547,7 @@ pub struct NodeInfo {
     pub zone: ::prost::alloc::string::String,
 }
 /// A keyspace in the topology.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceInfo {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -4604,7 +4605,7 @@ pub struct KeyspaceInfo {
     pub number: ::core::option::Option<u32>,
 }
 /// The restore of a keyspace in place of its predecessor, which is a keyspace of a lost cluster or a lost keyspace of this one.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceRestore {
     /// Random, and different for each restore. A resumed restore keeps it.
     #[prost(fixed64, tag = "1")]
@@ -4621,9 +4622,28 @@ pub struct KeyspaceRestore {
     /// The cluster time at which the restore ended, in Unix milliseconds, or 0 while it runs.
     #[prost(uint64, tag = "5")]
     pub finished_ms: u64,
+    /// The restore of the predecessor itself, then that of its own predecessor, and so on. The node keeps the first four.
+    #[prost(message, repeated, tag = "6")]
+    pub earlier: ::prost::alloc::vec::Vec<EarlierRestore>,
+}
+/// A restore that a predecessor had gone through when its backup was made.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierRestore {
+    /// The `cluster_id` of the keyspace that was restored.
+    #[prost(string, tag = "1")]
+    pub cluster: ::prost::alloc::string::String,
+    /// The name of that keyspace. Empty if the node has omitted still earlier restores.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// As in `KeyspaceRestore`. The node records 0 if the next backup may lack rows of this restore.
+    #[prost(uint64, tag = "3")]
+    pub to_ms: u64,
+    /// As in `KeyspaceRestore`.
+    #[prost(uint64, tag = "4")]
+    pub finished_ms: u64,
 }
 /// A request to record the start or the end of a restore.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordRestoreRequest {
     /// The name of the target keyspace. Each part of a keyspace has its own record.
     #[prost(string, tag = "1")]
@@ -4637,7 +4657,7 @@ pub struct RecordRestoreRequest {
     pub finished: bool,
 }
 /// The reply to a successful RecordRestore. Other nodes learn of the record shortly afterwards.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordRestoreReply {
     /// The keyspace's record after the call.
     #[prost(message, optional, tag = "1")]
@@ -11123,7 +11143,7 @@ pub struct SitePrefix {
     pub prefix: ::prost::bytes::Bytes,
 }
 /// Identifies a hub's keyspace. Times are in Unix milliseconds.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HubKeyspace {
     /// Differs for each cluster, and for each keyspace that it has had under this name. Never 0.
     #[prost(fixed64, tag = "1")]
@@ -11140,12 +11160,32 @@ pub struct HubKeyspace {
     /// When the restore ended, or when the sites were resumed.
     #[prost(uint64, tag = "5")]
     pub finished_ms: u64,
-    /// For a restored keyspace, the ID of the previous keyspace with this name in this cluster, or 0.
-    #[prost(fixed64, tag = "6")]
-    pub previous_id: u64,
+    /// The restore of the predecessor itself, then that of its own predecessor, and so on.
+    #[prost(message, repeated, tag = "6")]
+    pub earlier: ::prost::alloc::vec::Vec<EarlierHubRestore>,
+    /// For a created keyspace, the IDs of the purged keyspaces with this name since the last one that was lost, newest first. A site
+    /// that knows one of them does not wait for a restore.
+    #[prost(fixed64, repeated, tag = "7")]
+    pub replaces: ::prost::alloc::vec::Vec<u64>,
+}
+/// A restore that a site may have missed. The fields are those of `EarlierRestore` in `admin.proto`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EarlierHubRestore {
+    /// The `cluster_id` of the keyspace that was restored.
+    #[prost(string, tag = "1")]
+    pub cluster: ::prost::alloc::string::String,
+    /// Its name. Empty if it is unknown, or is not the name of the linked keyspace.
+    #[prost(string, tag = "2")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The restore has brought back all writes up to this time.
+    #[prost(uint64, tag = "3")]
+    pub to_ms: u64,
+    /// When the restore ended, or 0.
+    #[prost(uint64, tag = "4")]
+    pub finished_ms: u64,
 }
 /// The part of one keyspace that a site downloads or uploads.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceLink {
     /// The keyspace's name, which is the same at the hub and at the site.
     #[prost(string, tag = "1")]
@@ -11497,7 +11537,7 @@ pub struct ResetSiteReply {
 pub enum KeyspaceOrigin {
     /// Not used.
     Unspecified = 0,
-    /// It was created empty. A site that knows another keyspace with this name waits.
+    /// It was created empty. A site that knows another keyspace with this name waits, unless `replaces` lists that keyspace.
     Created = 1,
     /// It was restored. A site sends the uploads again that it lacks.
     Restored = 2,
