@@ -32,6 +32,8 @@ Examples:
                                           Check a production cluster continuously
   hansa-jepsen bad-day                    Test every feature under every fault, and print the table
   hansa-jepsen recovery                   Test every recovery path with all features
+  hansa-jepsen memory                     Test that no request can exhaust a node's memory
+  hansa-jepsen endurance                  Test that memory, disk use and open files level off in an hour
   hansa-jepsen features                   Test all features together during scaling and faults
   hansa-jepsen sdk                        Test SDK clients during faults and node replacement
   hansa-jepsen sites --rebalance          Test edge sites through a long outage
@@ -68,6 +70,10 @@ enum Command {
     BadDay(commands::features::BadDayArgs),
     /// Test that data, settings and workloads come back through each recovery path of the manual, on real processes.
     Recovery(commands::features::RecoveryArgs),
+    /// Send the costliest requests of every call of every API to a node, and check its memory.
+    Memory(commands::features::MemoryArgs),
+    /// Run a steady mixed load on real processes, and check that memory, disk use and open files level off.
+    Endurance(commands::features::EnduranceArgs),
     /// Test security, change streams and backups together on real processes, during topology changes and faults.
     Features(commands::features::FeaturesArgs),
     /// Test SDK clients with short deadlines and cancellation on real processes, during faults and node replacement.
@@ -224,6 +230,8 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Soak(args) => commands::run::soak(args),
         Command::BadDay(args) => commands::features::bad_day(args),
         Command::Recovery(args) => commands::features::recovery(args),
+        Command::Memory(args) => commands::features::memory(args),
+        Command::Endurance(args) => commands::features::endurance(args),
         Command::Features(args) => commands::features::features(args),
         Command::Sdk(args) => commands::features::sdk(args),
         Command::Sites(args) => commands::features::sites(args),

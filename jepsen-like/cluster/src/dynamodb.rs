@@ -219,7 +219,7 @@ impl Connection {
             _ => "DynamoDB",
         };
         let target = format!("{service}_20120810.{operation}");
-        let signed = (self.key.as_ref()).map(|it| it.sign(self.address, &target, body));
+        let signed = (self.key.as_ref()).map(|it| it.sign(self.address, &target, body.as_bytes()));
         let signature = signed.as_deref().unwrap_or(DUMMY_SIGNATURE);
         let headers = format!(
             "Content-Type: application/x-amz-json-1.0\r\nX-Amz-Target: {target}\r\n{signature}{}",

@@ -14,6 +14,8 @@
 //! | [`alarms`] | The alarm run, which tests the self-check |
 //! | [`bad_day`] | The bad-day test, which runs the workloads together under every condition |
 //! | [`recovery`] | The recovery test, which takes the bad-day cluster through each recovery path |
+//! | [`memory`] | The memory test, which sends the costliest requests of every call to one node |
+//! | [`endurance`] | The endurance run, which checks that resources level off under a steady load |
 //! | [`checks`] | The record of writes, and its properties as pure functions |
 //! | [`clients`] | Connects clients, and records their writes |
 //! | [`cli`] | Operator commands, and retries |
@@ -33,7 +35,9 @@ mod checks;
 mod cli;
 mod clients;
 pub(crate) mod dynamodb;
+pub(crate) mod endurance;
 pub(crate) mod indexes;
+pub(crate) mod memory;
 pub(crate) mod recovery;
 mod runner;
 pub(crate) mod sdk;

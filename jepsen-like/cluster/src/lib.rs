@@ -35,6 +35,7 @@ pub mod target;
 /// Items that only the benchmarks use. They can change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::features::memory::MEMORY_ABOVE_CACHE_MIB;
     pub use crate::features::sites::fleet::{Fleet, Flow, Traffic};
 
     /// A client of the DynamoDB endpoint.

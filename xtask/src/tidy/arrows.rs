@@ -102,10 +102,13 @@ pub(crate) const CRATES: &[CrateRule] = &[
         name: "hansa-jepsen-cluster",
         // The harness starts the node's binary and never links the node, so tests cannot access its internals.
         ours: &[
+            "hansa-backup",
+            "hansa-certs",
             "hansa-client",
             "hansa-consistency",
             "hansa-jepsen-check",
             "hansa-linkproxy",
+            "hansa-proto",
         ],
         outside: Outside::AnyBut(&["fjall", "sled"]),
     },

@@ -269,6 +269,34 @@ pub fn used(id: u32) -> Option<(u64, u64)> {
     Some((kibibytes * 1024, files as u64))
 }
 
+/// The resident memory of a process, in bytes.
+pub(crate) struct Memory {
+    /// The pages that do not belong to a file, including those that were swapped out.
+    pub(crate) anonymous: u64,
+    /// The pages of files, such as the program, which the kernel can reclaim.
+    pub(crate) files: u64,
+    /// The highest sum of both kinds so far.
+    pub(crate) high_water: u64,
+}
+
+impl Memory {
+    pub(crate) fn of(id: u32) -> Result<Memory> {
+        let exited =
+            || format!("cannot read the memory of process {id}, which has probably exited");
+        let status = std::fs::read_to_string(format!("/proc/{id}/status")).with_context(exited)?;
+        let bytes = |name: &str| -> Result<u64> {
+            let value = status.lines().find_map(|it| it.strip_prefix(name));
+            let value = value.and_then(|it| it.trim().strip_suffix(" kB"));
+            Ok(value.with_context(exited)?.parse::<u64>()? * 1024)
+        };
+        Ok(Memory {
+            anonymous: bytes("RssAnon:")? + bytes("VmSwap:")?,
+            files: bytes("RssFile:")? + bytes("RssShmem:")?,
+            high_water: bytes("VmHWM:")?,
+        })
+    }
+}
+
 /// Returns whether a process is alive and has a SIGTERM handler.
 fn listens(id: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
@@ -325,6 +353,9 @@ mod tests {
         let (memory, files) = used(std::process::id()).unwrap();
         assert!(memory > 1 << 20 && files > 2, "{memory} {files}");
         assert_eq!(used(u32::MAX), None);
+        let memory = Memory::of(std::process::id()).unwrap();
+        assert!(memory.anonymous > 0 && memory.files > 0 && memory.high_water > 0);
+        assert!(Memory::of(u32::MAX).is_err());
     }
 
     #[tokio::test]

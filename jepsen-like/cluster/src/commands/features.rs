@@ -1,4 +1,5 @@
-//! `hansa-jepsen features`, `sdk`, `sites`, `transactions`, `indexes`, `dynamodb`, `alarms`, `bad-day` and `recovery`: runs that take a cluster through a series of faults.
+//! `hansa-jepsen features`, `sdk`, `sites`, `transactions`, `indexes`, `dynamodb`, `alarms`, `bad-day`, `recovery`, `memory` and `endurance`:
+//! runs that take a cluster through a series of faults or loads.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -139,6 +140,62 @@ pub struct RecoveryArgs {
     /// Delete the previous results of these paths in the output directory first.
     #[arg(long)]
     replace: bool,
+}
+
+/// Options of `memory`.
+#[doc(hidden)]
+#[derive(Args, Debug)]
+pub struct MemoryArgs {
+    /// Test only the calls whose names start with these prefixes, such as grpc:Kv.Put, http:kv/ or dynamodb (default: all).
+    #[arg(long, value_delimiter = ',')]
+    calls: Vec<String>,
+    /// Limit the generated floods to this size in KiB, for an unoptimized node (default: the body limit of each API).
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    flood_kib: Option<u16>,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Output directory for the node's log and data (default: jepsen-memory).
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// Delete the previous run in the output directory first.
+    #[arg(long)]
+    replace: bool,
+}
+
+/// Options of `endurance`.
+#[doc(hidden)]
+#[derive(Args, Debug)]
+pub struct EnduranceArgs {
+    /// Duration of the load, such as 90s, 45m or 2h; resources may still be growing in a run that is shorter than the default.
+    #[arg(long, default_value = "1h", value_parser = duration)]
+    duration: Duration,
+    /// Requests per second of all clients together.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=2000))]
+    rate: u32,
+    /// Seed for the requests.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Path of the `hansa` binary (default: the binary in the same directory as this program).
+    #[arg(long)]
+    bin: Option<PathBuf>,
+    /// Output directory for the samples, logs and data (default: jepsen-endurance).
+    #[arg(long)]
+    out: Option<PathBuf>,
+    /// Delete the previous run in the output directory first.
+    #[arg(long)]
+    replace: bool,
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    let parse = |(suffix, seconds): (char, u64)| {
+        let count: u32 = text.strip_suffix(suffix)?.parse().ok()?;
+        (count > 0).then_some(Duration::from_secs(u64::from(count) * seconds))
+    };
+    let parsed = [('s', 1), ('m', 60), ('h', 3600)]
+        .into_iter()
+        .find_map(parse);
+    parsed.ok_or("expected a positive whole number followed by s, m or h, such as 45m")
 }
 
 fn feature(name: String) -> Result<Feature, &'static str> {
@@ -320,6 +377,49 @@ pub fn recovery(args: RecoveryArgs) -> anyhow::Result<bool> {
     };
     execute(common, "jepsen-recovery", async |options: &Options| {
         crate::features::recovery::run(options, &paths, &sink).await
+    })
+}
+
+/// Executes the memory test and returns whether all selected calls passed.
+///
+/// # Errors
+/// Fails like [`features`].
+#[doc(hidden)]
+pub fn memory(args: MemoryArgs) -> anyhow::Result<bool> {
+    let selection = crate::features::memory::Selection {
+        calls: args.calls,
+        flood_bytes: args.flood_kib.map(|it| usize::from(it) << 10),
+    };
+    let common = FeaturesArgs {
+        random_steps: 0,
+        seed: Some(1),
+        bin: args.bin,
+        mutant: None,
+        out: args.out,
+        replace: args.replace,
+    };
+    execute(common, "jepsen-memory", async |options: &Options| {
+        crate::features::memory::run(options, &selection).await
+    })
+}
+
+/// Executes the endurance run and returns whether the resources of all nodes leveled off.
+///
+/// # Errors
+/// Fails like [`features`].
+#[doc(hidden)]
+pub fn endurance(args: EnduranceArgs) -> anyhow::Result<bool> {
+    let (duration, rate) = (args.duration, args.rate);
+    let common = FeaturesArgs {
+        random_steps: 0,
+        seed: Some(args.seed),
+        bin: args.bin,
+        mutant: None,
+        out: args.out,
+        replace: args.replace,
+    };
+    execute(common, "jepsen-endurance", async |options: &Options| {
+        crate::features::endurance::run(options, duration, rate).await
     })
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use hansa_jepsen_cluster::unstable::MEMORY_ABOVE_CACHE_MIB;
+
 use super::plan::{Database, Part, Plan};
 use super::results::{CACHED_GET, Results, STRONG_GET, STRONG_PUT};
 use crate::bench::bars::{Bar, MS, Threshold, Verdict};
 
 /// The size for which the targets are stated.
 const TARGET_ROWS: u64 = 2_000_000;
-/// The memory that a node may use in addition to its cache.
-const MEMORY_ABOVE_CACHE_MIB: u64 = 256;
 /// The rate at which a new replica must copy, in MB/s.
 pub(in crate::bench) const COPY_MB_PER_SECOND_MIN: f64 = 100.0;
 

@@ -1,0 +1,124 @@
+//! The endurance run: under a steady load on a bounded set of keys, the memory, disk use and open files of each node level off.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`load`] | The clients, the stream readers and the backups |
+//! | [`trend`] | Decides whether a series of samples has leveled off |
+
+use std::fs::File;
+use std::io::Write as _;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::sleep;
+
+use super::runner::{Plan, Run, Stage, stop_cluster};
+use super::{CLUSTER, Options, REGIONS};
+use crate::cluster::process::{self, Memory};
+use crate::dynamodb::own_keyspaces;
+
+mod load;
+mod trend;
+
+use load::Load;
+use trend::Trend;
+
+/// The file of the samples, inside the output directory.
+const SAMPLES_FILE: &str = "samples.csv";
+
+/// The numbers of samples and of backups in a run.
+const SAMPLES: u32 = 360;
+const BACKUPS: u32 = 12;
+
+/// The change history is full well within the first third of an hour, which is not judged.
+const HISTORY: [(&str, &str); 2] = [("HANSA_HISTORY", "5m"), ("HANSA_HISTORY_BYTES", "64MiB")];
+
+/// The space of one record of the table's stream. Records are kept for 24 hours, so they accumulate throughout a run.
+const STREAM_RECORD_BYTES: u64 = 1024;
+
+const MIB: u64 = 1 << 20;
+
+/// The samples of one node: its memory and disk use in bytes, and its open files.
+type Series = [Vec<u64>; 3];
+
+/// Runs the load for this time at `rate` requests per second. Returns whether all resources leveled off.
+pub(crate) async fn run(options: &Options, duration: Duration, rate: u32) -> Result<bool> {
+    let mut plan = Plan::new(options, "");
+    plan.spec = options.spec(CLUSTER, crate::one_node_per_region(REGIONS));
+    plan.spec.shards = Some(load::SHARDS.into());
+    plan.extras.keyspaces = Some(own_keyspaces(&plan.spec) + &load::keyspaces());
+    plan.extras.has_dynamodb = true;
+    plan.extras.variables = HISTORY.to_vec();
+    let mut run = Run::start(options, plan).await?;
+    let endured = endure(&mut run.stage, duration, rate).await;
+    let (target, _) = run.end_workloads()?;
+    Ok(stop_cluster(options, target, endured).await)
+}
+
+async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> {
+    stage.grant_access().await.context("Setup")?;
+    let stage = &*stage;
+    let load = Load::set_up(stage).await.context("Setup")?;
+    let mut nodes = vec![Series::default(); REGIONS];
+    tokio::select! {
+        failed = load.run(stage, rate, duration / BACKUPS) => failed?,
+        sampled = sample(stage, duration, &mut nodes) => sampled?,
+    }
+    // The name, the unit, and the growth that is allowed besides the relative tolerance. The disk grows by a journal segment at a time.
+    let stream_bytes = load.table_writes() / 3 * STREAM_RECORD_BYTES;
+    let resources = [
+        ("memory (MiB)", MIB, 4 * MIB),
+        ("disk (MiB)", MIB, 12 * MIB + stream_bytes),
+        ("open files", 1, 4),
+    ];
+    println!("node             resource      middle third  last third  allowed     peak");
+    let mut growing = Vec::new();
+    for (node, series) in nodes.iter().enumerate() {
+        let node = stage.cluster().spec().node_name(node);
+        for ((name, unit, slack), samples) in resources.into_iter().zip(series) {
+            let trend = Trend::of(samples, slack).context("the run has too few samples")?;
+            let figures = [
+                trend.middle.median,
+                trend.last.median,
+                trend.allowed.median,
+                trend.peak,
+            ];
+            let [middle, last, allowed, peak] = figures.map(|it| it as f64 / unit as f64);
+            println!(
+                "{node:<16} {name:<13} {middle:>12.1} {last:>11.1} {allowed:>8.1} {peak:>8.1}"
+            );
+            if trend.is_growing() {
+                growing.push(format!("{name} of {node}"));
+            }
+        }
+    }
+    load.check()?;
+    ensure!(
+        growing.is_empty(),
+        "VIOLATED resources_level_off: still growing: {}",
+        growing.join(", ")
+    );
+    Ok(())
+}
+
+async fn sample(stage: &Stage, duration: Duration, nodes: &mut [Series]) -> Result<()> {
+    let (cluster, began) = (stage.cluster(), Instant::now());
+    let mut file = File::create(stage.options.folder.join(SAMPLES_FILE))?;
+    writeln!(file, "seconds,node,memory_bytes,disk_bytes,open_files")?;
+    while began.elapsed() < duration {
+        for (node, series) in nodes.iter_mut().enumerate() {
+            let name = cluster.spec().node_name(node);
+            let exited = || format!("{name} has exited");
+            let id = cluster.process_id(node).with_context(exited)?;
+            let (_, files) = process::used(id).with_context(exited)?;
+            let (memory, disk) = (Memory::of(id)?.anonymous, cluster.data_bytes(node));
+            let seconds = began.elapsed().as_secs();
+            writeln!(file, "{seconds},{name},{memory},{disk},{files}")?;
+            for (samples, value) in series.iter_mut().zip([memory, disk, files]) {
+                samples.push(value);
+            }
+        }
+        sleep(duration / SAMPLES).await;
+    }
+    Ok(())
+}

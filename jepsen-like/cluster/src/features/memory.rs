@@ -1,0 +1,222 @@
+//! The memory test: no request can take a node beyond its cache plus [`MEMORY_ABOVE_CACHE_MIB`].
+//!
+//! The calls come from the definitions of the APIs. For each call, all clients send one request at the same time, which is a *wave*.
+//! The requests are *examples*, which are at a limit or just beyond it, and *floods*, which fill a list with empty elements.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`connection`] | Sends raw requests, and classifies the replies |
+//! | [`floods`] | Builds the floods |
+//! | [`definitions`] | Lists the calls of each API |
+//! | [`examples`] | The examples of a call, and the node that stores their data |
+//! | [`native`], [`tables`] | The examples of the native calls and of the DynamoDB operations |
+//! | [`probes`] | Combines examples and floods into the requests of a call |
+//! | [`wave`] | Sends a wave, checks its replies, and measures the node |
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use hansa_client::Client;
+
+use super::cli::{PATIENCE, retry};
+use super::runner::{Op, Plan, Run, Stage, stop_cluster};
+use super::{CLUSTER, Options, keyspace_text};
+use crate::cluster::process::Memory;
+use crate::dynamodb::own_keyspaces;
+
+mod connection;
+mod definitions;
+mod examples;
+mod floods;
+mod native;
+mod probes;
+mod tables;
+mod wave;
+
+use connection::Api;
+use definitions::Call;
+use examples::Node;
+use wave::{Clients, Gauge, SMALL_KEYSPACE};
+
+/// The memory that a node may use in addition to its cache. `docs/operate/sizing.md` states this bound.
+pub const MEMORY_ABOVE_CACHE_MIB: u64 = 256;
+
+/// The node's cache. A small cache fills quickly, so its unused part cannot hide the memory of requests.
+const CACHE: &str = "16MiB";
+const CACHE_MIB: u64 = 16;
+
+const BOUND_BYTES: u64 = (CACHE_MIB + MEMORY_ABOVE_CACHE_MIB) << 20;
+
+/// The memory that the node may keep after the last request, for its write buffers, other caches and background tasks.
+const IDLE_BYTES_MAX: u64 = (CACHE_MIB + MEMORY_ABOVE_CACHE_MIB / 2) << 20;
+
+const RULES: &str = r#"
+roles.heavy = [{ may = ["read", "write", "tables", "metrics", "operate", "backup", "erase", "audit", "access"] }]
+roles.shop = [{ may = ["download"], keyspace = "rows" }, { may = ["upload"], keyspace = "sales" }]
+users.heavy = { roles = ["heavy"] }
+users.shop = { roles = ["shop"] }
+"#;
+
+/// The part of the test to run.
+pub(crate) struct Selection {
+    /// Prefixes of the names of the calls, or nothing for all calls.
+    pub(crate) calls: Vec<String>,
+    /// The size of the largest flood, if it is to be below the body limit.
+    pub(crate) flood_bytes: Option<usize>,
+}
+
+/// Tests the selected calls, and prints a line for each. Returns whether all of them passed.
+pub(crate) async fn run(options: &Options, selection: &Selection) -> Result<bool> {
+    let mut plan = Plan::new(options, "");
+    plan.spec = options.spec(CLUSTER, crate::one_node_per_region(1));
+    // With one shard, a table's stream has all records in its first shard.
+    plan.spec.shards = Some(1);
+    let small = keyspace_text(SMALL_KEYSPACE, "register", 1, "");
+    plan.extras.keyspaces = Some(own_keyspaces(&plan.spec) + &native::keyspaces() + &small);
+    plan.extras.has_dynamodb = true;
+    plan.extras.variables = vec![("HANSA_CACHE", CACHE)];
+    plan.rules = RULES.to_owned();
+    let mut run = Run::start(options, plan).await?;
+    let tested = test(&mut run.stage, selection).await;
+    let (target, _) = run.end_workloads()?;
+    Ok(stop_cluster(options, target, tested).await)
+}
+
+async fn test(stage: &mut Stage, selection: &Selection) -> Result<()> {
+    stage.grant_access().await.context("Setup")?;
+    let node = Node::connect(stage).await.context("Setup")?;
+    let mut test = Test {
+        node,
+        small: connect_small(stage).await?,
+        gauge: Gauge::new(process_id(stage)?)?,
+        flooded: BTreeSet::new(),
+        flood_bytes: selection.flood_bytes,
+    };
+    let mut calls = definitions::grpc(&test.node.pool);
+    calls.extend(definitions::http(&test.node.openapi().await?)?);
+    calls.extend(definitions::dynamodb());
+    for prefix in &selection.calls {
+        ensure!(
+            calls.iter().any(|it| it.name.starts_with(prefix)),
+            "no call starts with `{prefix}`: use names such as grpc:Kv.Put, http:kv/put or dynamodb:PutItem"
+        );
+    }
+    let is_selected = |call: &Call| selection.calls.iter().any(|it| call.name.starts_with(it));
+    calls.retain(|it| selection.calls.is_empty() || is_selected(it));
+
+    println!("the bound is {} MiB", BOUND_BYTES >> 20);
+    let mut failed = Vec::new();
+    for call in &calls {
+        if !test.call(stage, call).await.context(call.name.clone())? {
+            failed.push(call.name.as_str());
+        }
+    }
+    ensure!(
+        failed.is_empty(),
+        "to repeat the failed calls, add --calls {}",
+        failed.join(",")
+    );
+    drop(test);
+    let process = process_id(stage)?;
+    let released = retry(async || {
+        let bytes = Memory::of(process)?.anonymous;
+        ensure!(
+            bytes <= IDLE_BYTES_MAX,
+            "VIOLATED memory_is_released: the idle node keeps {} MiB, but may keep {} MiB",
+            bytes >> 20,
+            IDLE_BYTES_MAX >> 20
+        );
+        Ok(bytes)
+    });
+    println!("ok  the idle node keeps {} MiB", released.await? >> 20);
+    Ok(())
+}
+
+fn process_id(stage: &Stage) -> Result<u32> {
+    let id = stage.cluster().process_id(0);
+    id.context("the node is not running")
+}
+
+async fn connect_small(stage: &Stage) -> Result<Client> {
+    let client = stage.connect(0, [0]).await?;
+    retry(async || wave::small_requests(&client).await).await?;
+    Ok(client)
+}
+
+struct Test {
+    node: Node,
+    /// The client of another user.
+    small: Client,
+    gauge: Gauge,
+    /// The floods that have been sent at full size.
+    flooded: BTreeSet<(Api, usize, String)>,
+    flood_bytes: Option<usize>,
+}
+
+impl Test {
+    /// Sends all waves of a call, and returns whether they passed.
+    async fn call(&mut self, stage: &mut Stage, call: &Call) -> Result<bool> {
+        let began = Instant::now();
+        let examples = match call.api {
+            Api::Grpc | Api::Http => native::examples(&mut self.node, call).await?,
+            Api::Dynamodb => tables::examples(&mut self.node, &call.message).await?,
+        };
+        let (pool, flooded) = (&self.node.pool, &mut self.flooded);
+        let probes = probes::of(pool, call, &examples, flooded, self.flood_bytes)?;
+        let mut clients = Clients::default();
+        let (mut peak, mut slowest, mut passed) = ((0, String::new()), Duration::ZERO, true);
+        for probe in &probes {
+            for (user, expected) in probe.senders(call, examples.user) {
+                let name = format!("{} ({user:?})", probe.name);
+                let request = self.node.request(call, user, &probe.body, probe.is_gzip);
+                let wave = clients.send(&request, expected);
+                let (bytes, result) = wave::measure(wave, &self.small, &mut self.gauge).await;
+                match result {
+                    Ok(latency) => slowest = slowest.max(latency),
+                    Err(error) => {
+                        println!("FAILED {}: {name}: {error:#}", call.name);
+                        passed = false;
+                    }
+                }
+                peak = peak.max((bytes, name));
+                if bytes > BOUND_BYTES || self.gauge.read().is_err() {
+                    self.restart(stage).await?;
+                }
+            }
+        }
+        println!(
+            "{} {:>5.1} s  {:<36} small client {:>5} ms  peak {:>4} MiB: {}",
+            if passed { "ok    " } else { "FAILED" },
+            began.elapsed().as_secs_f64(),
+            call.name,
+            slowest.as_millis(),
+            peak.0 >> 20,
+            peak.1
+        );
+        Ok(passed)
+    }
+
+    /// Restarts the node, so that the memory of one request does not count against the following requests.
+    async fn restart(&mut self, stage: &mut Stage) -> Result<()> {
+        stage.begin(&Op::Crash(0)).await?;
+        let ready = stage.target.catch_up(PATIENCE).await;
+        ready.map_err(anyhow::Error::msg)?;
+        self.small = connect_small(stage).await?;
+        self.gauge = Gauge::new(process_id(stage)?)?;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_states_the_bound_that_the_test_checks() {
+        let manual = include_str!("../../../../docs/operate/sizing.md");
+        let statement = format!("**the cache plus {MEMORY_ABOVE_CACHE_MIB} MiB**");
+        assert!(manual.contains(&statement), "sizing.md lacks {statement}");
+        assert_eq!(CACHE, format!("{CACHE_MIB}MiB"));
+    }
+}
