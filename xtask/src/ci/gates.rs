@@ -99,6 +99,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("indexes", Programs, Call(indexes)),
     gate("dynamodb", Programs, Call(dynamodb)),
     gate("bad-day", Programs, Call(bad_day)),
+    gate("memory", Programs, Call(memory)),
     gate("matrix", Programs, Call(matrix)),
     gate("boto3", Programs, Call(boto3)),
     gate("python", Programs, Call(python)),
@@ -136,6 +137,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the index run with random steps",
     "the other cells of the bad-day test",
     "the recovery test",
+    "the other calls of the memory test, and its floods at full size",
     "the self-check during faults and against mutants",
     "the damage sweep beyond its fixed sample",
     "rustdoc for crates other than the SDK and the core",
@@ -263,6 +265,13 @@ const BAD_DAY_FEATURES: [&str; 4] = [
     "strong,transaction,unique-write,lock",
     "stream,stable-stream,consumer,bounded,index-query",
     "table-stream,table-read,strong-in-session",
+];
+/// A commit runs the memory test for one of these groups of calls, which need little stored data.
+const MEMORY_CALLS: [&str; 4] = [
+    "grpc:Kv.Get,grpc:Kv.Put",
+    "grpc:Kv.Atomic,grpc:Kv.Scan",
+    "http:kv/update,http:admin/conflicts",
+    "dynamodb:DeleteItem,dynamodb:TagResource",
 ];
 /// A commit runs one of this many parts of the slow tests. No executable may have fewer tests.
 const END_TO_END_PARTS: u32 = 8;
@@ -531,6 +540,25 @@ fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         rotation.pick(&BAD_DAY_CONDITIONS),
     ]);
     succeeds(command.args(["--features", rotation.pick(&BAD_DAY_FEATURES)]))
+}
+
+/// Runs a sample of the memory test. The whole test sends many gigabytes, so it needs an optimized node and an optimized harness.
+fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
+    let arguments = ["memory", "--out", "target/jepsen-memory", "--replace"];
+    if let Scope::Commit(rotation) = scope {
+        let sample = [
+            "--flood-kib",
+            "1024",
+            "--calls",
+            rotation.pick(&MEMORY_CALLS),
+        ];
+        return succeeds(harness(root).args(arguments).args(sample));
+    }
+    let build =
+        |package: &str| succeeds(cargo(root).args(["build", "--release", "--locked", package]));
+    let mut command = Command::new(target(root).join("release/hansa-jepsen"));
+    command.current_dir(root).args(arguments);
+    Ok(build("--package=hansa")? && build("--package=hansa-jepsen")? && succeeds(&mut command)?)
 }
 
 /// Runs all paths of the recovery test, with the binary that the `sink` gate built.
