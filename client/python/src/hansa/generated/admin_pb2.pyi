@@ -477,18 +477,32 @@ class KeyspaceInfo(_message.Message):
     def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., topology_level: _Optional[str] = ..., restricted: bool = ..., part_of: _Optional[str] = ..., prefix: _Optional[str] = ..., encrypted_by: _Optional[str] = ..., read_only: _Optional[_Iterable[str]] = ..., regional: bool = ..., restore: _Optional[_Union[KeyspaceRestore, _Mapping]] = ..., number: _Optional[int] = ...) -> None: ...
 
 class KeyspaceRestore(_message.Message):
-    __slots__ = ("id", "cluster", "keyspace", "to_ms", "finished_ms")
+    __slots__ = ("id", "cluster", "keyspace", "to_ms", "finished_ms", "earlier")
     ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     TO_MS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_MS_FIELD_NUMBER: _ClassVar[int]
+    EARLIER_FIELD_NUMBER: _ClassVar[int]
     id: int
     cluster: str
     keyspace: str
     to_ms: int
     finished_ms: int
-    def __init__(self, id: _Optional[int] = ..., cluster: _Optional[str] = ..., keyspace: _Optional[str] = ..., to_ms: _Optional[int] = ..., finished_ms: _Optional[int] = ...) -> None: ...
+    earlier: _containers.RepeatedCompositeFieldContainer[EarlierRestore]
+    def __init__(self, id: _Optional[int] = ..., cluster: _Optional[str] = ..., keyspace: _Optional[str] = ..., to_ms: _Optional[int] = ..., finished_ms: _Optional[int] = ..., earlier: _Optional[_Iterable[_Union[EarlierRestore, _Mapping]]] = ...) -> None: ...
+
+class EarlierRestore(_message.Message):
+    __slots__ = ("cluster", "keyspace", "to_ms", "finished_ms")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    TO_MS_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_MS_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    keyspace: str
+    to_ms: int
+    finished_ms: int
+    def __init__(self, cluster: _Optional[str] = ..., keyspace: _Optional[str] = ..., to_ms: _Optional[int] = ..., finished_ms: _Optional[int] = ...) -> None: ...
 
 class RecordRestoreRequest(_message.Message):
     __slots__ = ("keyspace", "restore", "finished")

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hansa/v1/admin.proto.
  */
 export const file_hansa_v1_admin: GenFile = /*@__PURE__*/
-  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiEQoPVG9wb2xvZ3lSZXF1ZXN0Ip8DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCSI2Cg9Ecm9wcGVkS2V5c3BhY2USDAoEbmFtZRgBIAEoCRIVCg1rZXB0X3VudGlsX21zGAIgASgEIo4BCgxUb3BvbG9neU1vdmUSDQoFc3RhZ2UYASABKAkSDwoHYXdhaXRlZBgCIAMoCRITCgtzaGFyZHNfbGVmdBgDIAEoBBIPCgdsZWF2aW5nGAQgAygJEhAKCGdpdmVuX3VwGAUgAygJEhAKCG1heF9yYXRlGAYgASgEEhQKDGJ5dGVzX2NvcGllZBgHIAEoBCJOCgpSZWdpb25JbmZvEgwKBG5hbWUYASABKAkSIQoFbm9kZXMYAiADKAsyEi5oYW5zYS52MS5Ob2RlSW5mbxIPCgd3aXRuZXNzGAMgASgIIlQKCE5vZGVJbmZvEgwKBG5hbWUYASABKAkSFAoMcGVlcl9hZGRyZXNzGAIgASgJEhYKDmNsaWVudF9hZGRyZXNzGAMgASgJEgwKBHpvbmUYBCABKAki6AIKDEtleXNwYWNlSW5mbxIMCgRuYW1lGAEgASgJEgwKBHR5cGUYAiABKAkSDwoHcmVnaW9ucxgDIAMoCRIQCghyZXBsaWNhcxgEIAEoDRIOCgZzaGFyZHMYBSABKA0SFQoNZGVmYXVsdF9sZXZlbBgGIAEoCRIOCgZtaXhpbmcYByABKAkSDgoGdHRsX21zGAggASgEEhYKDnRvcG9sb2d5X2xldmVsGAkgASgJEhIKCnJlc3RyaWN0ZWQYCiABKAgSDwoHcGFydF9vZhgLIAEoCRIOCgZwcmVmaXgYDCABKAkSFAoMZW5jcnlwdGVkX2J5GA0gASgJEhEKCXJlYWRfb25seRgOIAMoCRIQCghyZWdpb25hbBgPIAEoCBIqCgdyZXN0b3JlGBAgASgLMhkuaGFuc2EudjEuS2V5c3BhY2VSZXN0b3JlEhMKBm51bWJlchgaIAEoDUgAiAEBQgkKB19udW1iZXIiZAoPS2V5c3BhY2VSZXN0b3JlEgoKAmlkGAEgASgGEg8KB2NsdXN0ZXIYAiABKAkSEAoIa2V5c3BhY2UYAyABKAkSDQoFdG9fbXMYBCABKAQSEwoLZmluaXNoZWRfbXMYBSABKAQyRwoFQWRtaW4SPgoIVG9wb2xvZ3kSGS5oYW5zYS52MS5Ub3BvbG9neVJlcXVlc3QaFy5oYW5zYS52MS5Ub3BvbG9neVJlcGx5YgZwcm90bzM");
+  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiEQoPVG9wb2xvZ3lSZXF1ZXN0Ip8DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCSI2Cg9Ecm9wcGVkS2V5c3BhY2USDAoEbmFtZRgBIAEoCRIVCg1rZXB0X3VudGlsX21zGAIgASgEIo4BCgxUb3BvbG9neU1vdmUSDQoFc3RhZ2UYASABKAkSDwoHYXdhaXRlZBgCIAMoCRITCgtzaGFyZHNfbGVmdBgDIAEoBBIPCgdsZWF2aW5nGAQgAygJEhAKCGdpdmVuX3VwGAUgAygJEhAKCG1heF9yYXRlGAYgASgEEhQKDGJ5dGVzX2NvcGllZBgHIAEoBCJOCgpSZWdpb25JbmZvEgwKBG5hbWUYASABKAkSIQoFbm9kZXMYAiADKAsyEi5oYW5zYS52MS5Ob2RlSW5mbxIPCgd3aXRuZXNzGAMgASgIIlQKCE5vZGVJbmZvEgwKBG5hbWUYASABKAkSFAoMcGVlcl9hZGRyZXNzGAIgASgJEhYKDmNsaWVudF9hZGRyZXNzGAMgASgJEgwKBHpvbmUYBCABKAki6AIKDEtleXNwYWNlSW5mbxIMCgRuYW1lGAEgASgJEgwKBHR5cGUYAiABKAkSDwoHcmVnaW9ucxgDIAMoCRIQCghyZXBsaWNhcxgEIAEoDRIOCgZzaGFyZHMYBSABKA0SFQoNZGVmYXVsdF9sZXZlbBgGIAEoCRIOCgZtaXhpbmcYByABKAkSDgoGdHRsX21zGAggASgEEhYKDnRvcG9sb2d5X2xldmVsGAkgASgJEhIKCnJlc3RyaWN0ZWQYCiABKAgSDwoHcGFydF9vZhgLIAEoCRIOCgZwcmVmaXgYDCABKAkSFAoMZW5jcnlwdGVkX2J5GA0gASgJEhEKCXJlYWRfb25seRgOIAMoCRIQCghyZWdpb25hbBgPIAEoCBIqCgdyZXN0b3JlGBAgASgLMhkuaGFuc2EudjEuS2V5c3BhY2VSZXN0b3JlEhMKBm51bWJlchgaIAEoDUgAiAEBQgkKB19udW1iZXIijwEKD0tleXNwYWNlUmVzdG9yZRIKCgJpZBgBIAEoBhIPCgdjbHVzdGVyGAIgASgJEhAKCGtleXNwYWNlGAMgASgJEg0KBXRvX21zGAQgASgEEhMKC2ZpbmlzaGVkX21zGAUgASgEEikKB2VhcmxpZXIYBiADKAsyGC5oYW5zYS52MS5FYXJsaWVyUmVzdG9yZSJXCg5FYXJsaWVyUmVzdG9yZRIPCgdjbHVzdGVyGAEgASgJEhAKCGtleXNwYWNlGAIgASgJEg0KBXRvX21zGAMgASgEEhMKC2ZpbmlzaGVkX21zGAQgASgEMkcKBUFkbWluEj4KCFRvcG9sb2d5EhkuaGFuc2EudjEuVG9wb2xvZ3lSZXF1ZXN0GhcuaGFuc2EudjEuVG9wb2xvZ3lSZXBseWIGcHJvdG8z");
 
 /**
  * A request for the topology.
@@ -481,6 +481,13 @@ export type KeyspaceRestore = Message<"hansa.v1.KeyspaceRestore"> & {
    * @generated from field: uint64 finished_ms = 5;
    */
   finishedMs: bigint;
+
+  /**
+   * The restore of the predecessor itself, then that of its own predecessor, and so on. The node keeps the first four.
+   *
+   * @generated from field: repeated hansa.v1.EarlierRestore earlier = 6;
+   */
+  earlier: EarlierRestore[];
 };
 
 /**
@@ -489,6 +496,48 @@ export type KeyspaceRestore = Message<"hansa.v1.KeyspaceRestore"> & {
  */
 export const KeyspaceRestoreSchema: GenMessage<KeyspaceRestore> = /*@__PURE__*/
   messageDesc(file_hansa_v1_admin, 7);
+
+/**
+ * A restore that a predecessor had gone through when its backup was made.
+ *
+ * @generated from message hansa.v1.EarlierRestore
+ */
+export type EarlierRestore = Message<"hansa.v1.EarlierRestore"> & {
+  /**
+   * The `cluster_id` of the keyspace that was restored.
+   *
+   * @generated from field: string cluster = 1;
+   */
+  cluster: string;
+
+  /**
+   * The name of that keyspace. Empty if the node has omitted still earlier restores.
+   *
+   * @generated from field: string keyspace = 2;
+   */
+  keyspace: string;
+
+  /**
+   * As in `KeyspaceRestore`. The node records 0 if the next backup may lack rows of this restore.
+   *
+   * @generated from field: uint64 to_ms = 3;
+   */
+  toMs: bigint;
+
+  /**
+   * As in `KeyspaceRestore`.
+   *
+   * @generated from field: uint64 finished_ms = 4;
+   */
+  finishedMs: bigint;
+};
+
+/**
+ * Describes the message hansa.v1.EarlierRestore.
+ * Use `create(EarlierRestoreSchema)` to create a new message.
+ */
+export const EarlierRestoreSchema: GenMessage<EarlierRestore> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_admin, 8);
 
 /**
  * Reports a node's status, topology, digests and conflicts, and supports backups and maintenance. It also
