@@ -22,12 +22,14 @@ use hansa_consistency::key::ShardId;
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Reason, Refusal};
-use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, watch};
 
 use self::waiters::{Waiter, Waiters};
 use crate::driver::{ChangeSource, Demand, DriverHandle, NewestTip, Tip};
-use crate::limits::{FEED_LINGER, FEED_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX};
+use crate::limits::{
+    FEED_LINGER, FEED_PAGES_MAX, FEED_SNAPSHOT_PAGES_MAX, FEED_TAIL_BYTES, PAGE_BYTES_MAX,
+};
 use crate::lock::lock;
 
 /// The events that a feed reports.
@@ -67,6 +69,15 @@ struct FeedState {
     /// The error that the driver or the feed reported instead of a tip, if any.
     refusal: Option<Refusal>,
     waiters: Waiters,
+}
+
+/// The result of reading toward a tip.
+enum Progress {
+    Reached,
+    /// More pages remain.
+    Behind,
+    /// The cached pages cannot be continued.
+    Interrupted,
 }
 
 impl AsRef<Resolved> for Tip {
@@ -110,7 +121,7 @@ impl Feeds {
         while tips.changed().await.is_ok() {
             let newest = tips.borrow_and_update().clone();
             let stops = match newest {
-                Some(Ok(tip)) => feed.go_to(tip, &driver).await.err(),
+                Some(Ok(tip)) => feed.go_to(tip, &tips, &driver).await.err(),
                 other => {
                     feed.restart(other);
                     None
@@ -220,7 +231,12 @@ impl Feed {
 
     /// Reads and caches the changes between the previous tip and `tip`. If that is not possible, the feed restarts at `tip`, and calls with
     /// older cursors read the store themselves.
-    async fn go_to(self: &Arc<Feed>, tip: Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {
+    async fn go_to(
+        self: &Arc<Feed>,
+        mut tip: Arc<Tip>,
+        tips: &watch::Receiver<NewestTip>,
+        driver: &DriverHandle,
+    ) -> Result<(), Refusal> {
         if self.awaits_expiry(&tip, driver.now().wall_ms) {
             driver.resolve_now();
         }
@@ -229,20 +245,47 @@ impl Feed {
             self.add(&tip, page);
             return Ok(());
         }
-        let (feed, next) = (Arc::clone(self), Arc::clone(&tip));
-        match blocking(move || feed.read_to(&next)).await? {
-            Ok(true) => Ok(()),
-            Ok(false) | Err(_) => self.begin_at(tip, driver).await,
+        loop {
+            let (feed, next) = (Arc::clone(self), Arc::clone(&tip));
+            match blocking(move || feed.read_to(&next)).await? {
+                Ok(Progress::Reached) => return Ok(()),
+                Ok(Progress::Behind) => {}
+                Ok(Progress::Interrupted) | Err(_) => return self.begin_at(tip, driver).await,
+            }
+            let newest = tips.borrow().clone();
+            if let Some(Ok(newest)) = newest {
+                self.renew_snapshots(&mut tip, &newest);
+            }
         }
     }
 
-    /// Adds all changes up to a tip. Returns `false` if the cached pages cannot be continued.
-    fn read_to(&self, tip: &Arc<Tip>) -> Result<bool, ChangesError> {
+    /// Moves the last tip that the feed has reached, and the tip that it is reading toward, to the snapshot of `newest`. Their own snapshots
+    /// would keep all later writes in memory until the feed has caught up.
+    fn renew_snapshots(&self, target: &mut Arc<Tip>, newest: &Tip) {
+        let Some(renewed) = target.with_snapshot_of(newest) else {
+            return;
+        };
+        let Some(position) = self.position(&renewed) else {
+            return;
+        };
+        *target = renewed;
+        let reached = lock(&self.state).tail.tip().cloned();
+        if let Some(reached) = reached.and_then(|it| it.with_snapshot_of(newest)) {
+            // An empty page at the current position replaces only the tail's tip.
+            self.add(&reached, Page::empty(position));
+        }
+    }
+
+    /// Adds the changes up to a tip, but no more than [`FEED_SNAPSHOT_PAGES_MAX`] pages.
+    fn read_to(&self, tip: &Arc<Tip>) -> Result<Progress, ChangesError> {
         let mut all = Filter::all(&tip.resolved);
         if self.kind == FeedKind::EndpointRows {
             all = all.for_endpoint_rows();
         }
-        while let Some(from) = self.position(tip) {
+        for _ in 0..FEED_SNAPSHOT_PAGES_MAX {
+            let Some(from) = self.position(tip) else {
+                return Ok(Progress::Interrupted);
+            };
             let page = self.read(tip, (&from, &all))?;
             if let Some(ends) = &self.ends {
                 let mut ends = ends.write().unwrap_or_else(PoisonError::into_inner);
@@ -251,10 +294,10 @@ impl Feed {
             let more = page.more;
             self.add(tip, page);
             if !more {
-                return Ok(true);
+                return Ok(Progress::Reached);
             }
         }
-        Ok(false)
+        Ok(Progress::Behind)
     }
 
     async fn begin_at(&self, mut tip: Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {

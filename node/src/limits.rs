@@ -418,6 +418,10 @@ pub const FEED_TAIL_BYTES: usize = 4 << 20;
 /// The most pages that a feed keeps in memory, including empty pages.
 pub const FEED_PAGES_MAX: usize = 4096;
 
+/// The pages that a lagging feed reads before it moves to the newest snapshot. The engine keeps later writes in memory until a snapshot is
+/// closed.
+pub(crate) const FEED_SNAPSHOT_PAGES_MAX: usize = 8;
+
 /// Unused, and kept because it was released. A feed indexes its waiting readers by prefix.
 #[doc(hidden)]
 pub const FEED_BELLS: usize = 1024;

@@ -100,6 +100,26 @@ impl Tip {
         })
     }
 
+    /// Returns a tip with the timestamps and the age of this tip, and the snapshot of a later tip. Returns `None` if that tip has other
+    /// shards or another rebalancing stage, or does not cover the timestamps.
+    pub(crate) fn with_snapshot_of(&self, later: &Tip) -> Option<Arc<Tip>> {
+        let times = &self.resolved.times;
+        let mut resolved = later.resolved.between(&Context::new(), times);
+        resolved.staleness = self.resolved.staleness;
+        let is_alike = resolved.shards == self.resolved.shards
+            && later.resolved.times.stage() == times.stage()
+            && resolved.times.covers(times);
+        is_alike.then(|| {
+            Arc::new(Tip {
+                resolved,
+                at: self.at,
+                room: self.room,
+                view: Arc::clone(&later.view),
+                has_logs: later.has_logs,
+            })
+        })
+    }
+
     /// Returns a copy of this tip with a later, frozen view of the keyspace's rows instead of the snapshot, for [`Tip::find_ends`].
     pub(crate) fn with_rows(&self, rows: Box<dyn View>) -> Arc<Tip> {
         Arc::new(Tip {

@@ -117,3 +117,31 @@ async fn only_a_followed_write_gets_a_tip_of_its_own() {
         assert_eq!(told(&tips), puts);
     }
 }
+
+#[tokio::test]
+async fn a_tip_with_a_later_snapshot_keeps_its_changes_and_its_age() {
+    let fixture = Fixture::with(with_history());
+    let driver = fixture.start();
+    let handle = driver.handle();
+    let mut tips = handle.listen((KeyspaceId(0), ChangeLevel::Eventual), Arc::default());
+    let mut taken = Vec::new();
+    for key in ["first", "second"] {
+        put(&handle, key, Level::Eventual).await.unwrap();
+        while told(&tips) <= taken.len() {
+            tips.changed().await.unwrap();
+        }
+        taken.push(tips.borrow().clone().unwrap().unwrap());
+    }
+    let (earlier, later) = (&taken[0], &taken[1]);
+    let renewed = earlier.with_snapshot_of(later).unwrap();
+    let from = Cursor::at(&renewed.resolved, Hlc::ZERO);
+    let all = Filter::all(&renewed.resolved);
+    let page = renewed.read((&from, &all), None).unwrap();
+    assert_eq!((page.changes.len(), page.more), (1, false));
+    let rest = later.read((&page.cursor, &all), None).unwrap();
+    assert_eq!(rest.changes.len(), 1);
+    assert_ne!(rest.changes[0].row, page.changes[0].row);
+    let now = handle.now();
+    assert_eq!(renewed.staleness(now), earlier.staleness(now));
+    assert!(later.with_snapshot_of(earlier).is_none());
+}
