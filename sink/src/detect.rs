@@ -6,6 +6,7 @@
 //! with the counts up to it.
 
 use std::collections::HashMap;
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -328,8 +329,26 @@ async fn alert(
             .ttl(ALERT_LIVES)
     })
     .await?;
+    let line = match std::io::stdout().is_terminal() {
+        true => for_terminal(&line),
+        false => line,
+    };
     std::io::Write::write_all(&mut std::io::stdout(), format!("{line}\n").as_bytes())
         .context("cannot write the alert to standard output")
+}
+
+/// Escapes the characters that JSON allows, but that could control a terminal or reverse the text direction.
+fn for_terminal(json: &str) -> String {
+    let shown = |character: char| match character {
+        '\u{7f}'..='\u{9f}'
+        | '\u{61c}'
+        | '\u{200e}'
+        | '\u{200f}'
+        | '\u{2028}'..='\u{202e}'
+        | '\u{2066}'..='\u{2069}' => format!("\\u{:04x}", u32::from(character)),
+        _ => character.to_string(),
+    };
+    json.chars().map(shown).collect()
 }
 
 /// Repeats an idempotent call until it succeeds or fails permanently.
@@ -342,4 +361,17 @@ async fn insist<R: Send + 'static>(
         .wait_out(Dependency::Cluster, may_pass, || call().into_future())
         .await
         .context("cannot access the `alerts` keyspace")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alert_on_a_terminal_has_no_control_characters_and_keeps_its_meaning() {
+        let subject = Json::from("\x1b\x7f\u{9b}\u{202e}\u{fc}");
+        let shown = for_terminal(&subject.to_string());
+        assert_eq!(shown, "\"\\u001b\\u007f\\u009b\\u202e\u{fc}\"");
+        assert_eq!(serde_json::from_str::<Json>(&shown).unwrap(), subject);
+    }
 }
