@@ -113,7 +113,8 @@ impl Server {
         };
         let is_rejected = body.is_err();
         let mut response = Arc::clone(&self.endpoint).respond(head, body).await;
-        if is_rejected {
+        // After a 503, the client's retry must open a new connection, which a load balancer can give to another node.
+        if is_rejected || response.status() == StatusCode::SERVICE_UNAVAILABLE {
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
