@@ -12,6 +12,7 @@ mod request;
 mod tests;
 mod transfers;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -69,6 +70,49 @@ struct Waiter {
     caller: Caller,
     bytes: usize,
     sender: oneshot::Sender<Charge>,
+}
+
+/// The waiters that a later charge must not overtake. Without this rule, a stream of small charges would starve a large one.
+#[derive(Default)]
+struct WaitersAhead {
+    callers: BTreeSet<Caller>,
+    /// Whether one of the callers holds no share. The callers that hold one then get no more.
+    has_caller_without_share: bool,
+}
+
+impl WaitersAhead {
+    fn add(&mut self, caller: Caller, shares: &Shares) {
+        self.callers.insert(caller);
+        self.has_caller_without_share |= !shares.is_held_by(caller);
+    }
+
+    fn blocks(&self, caller: Caller, shares: &Shares) -> bool {
+        self.callers.contains(&caller)
+            || (self.has_caller_without_share && shares.is_held_by(caller))
+    }
+}
+
+impl Queue {
+    /// Takes bytes from the shares, unless a waiter has priority.
+    fn take_in_turn(&mut self, caller: Caller, bytes: usize) -> bool {
+        let mut ahead = WaitersAhead::default();
+        for waiter in &self.waiters {
+            ahead.add(waiter.caller, &self.shares);
+            if ahead.blocks(caller, &self.shares) {
+                return false;
+            }
+        }
+        self.shares.take(caller, bytes)
+    }
+}
+
+/// Serves the waiters when it is dropped, because a waiter that leaves may have blocked others.
+struct ServeOnDrop<'a>(&'a Arc<Budget>, BudgetPart);
+
+impl Drop for ServeOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.serve_waiters(self.1);
+    }
 }
 
 impl Pool {
@@ -139,7 +183,7 @@ impl Budget {
         let pool = self.pool(part);
         let is_reserved = pool.try_reserve(bytes);
         let fits = is_reserved
-            || (bytes <= CHARGE_BYTES_MAX && lock(&pool.queue).shares.take(caller, bytes));
+            || (bytes <= CHARGE_BYTES_MAX && lock(&pool.queue).take_in_turn(caller, bytes));
         fits.then(|| self.grant(part, caller, bytes, is_reserved))
     }
 
@@ -174,6 +218,8 @@ impl Budget {
         if charge.is_some() || patience.is_zero() {
             return charge;
         }
+        // Declared before the receiver, so that it is dropped after it.
+        let _leaving = ServeOnDrop(self, part);
         let (pool, (sender, granted)) = (self.pool(part), oneshot::channel());
         {
             let mut queue = lock(&pool.queue);
@@ -223,18 +269,22 @@ impl Budget {
             .await
     }
 
-    /// Grants the charges of all waiters that fit.
+    /// Grants the charges of all waiters that fit and whose turn it is.
     fn serve_waiters(self: &Arc<Budget>, part: BudgetPart) {
         let (pool, mut served) = (self.pool(part), Vec::new());
         let mut queue = lock(&pool.queue);
+        let mut ahead = WaitersAhead::default();
         for waiter in std::mem::take(&mut queue.waiters) {
             if waiter.sender.is_closed() {
                 continue;
             }
             let is_reserved = pool.try_reserve(waiter.bytes);
-            match is_reserved || queue.shares.take(waiter.caller, waiter.bytes) {
-                true => served.push((waiter, is_reserved)),
-                false => queue.waiters.push(waiter),
+            let is_next = !ahead.blocks(waiter.caller, &queue.shares);
+            if is_reserved || (is_next && queue.shares.take(waiter.caller, waiter.bytes)) {
+                served.push((waiter, is_reserved));
+            } else {
+                ahead.add(waiter.caller, &queue.shares);
+                queue.waiters.push(waiter);
             }
         }
         let has_small = queue
@@ -301,6 +351,9 @@ impl Charge {
             self.budget.pool(self.part),
             self.bytes.saturating_sub(bytes),
         );
+        if released == 0 {
+            return;
+        }
         self.bytes -= released;
         self.budget.charged.dec_by(released as i64);
         if self.is_reserved {

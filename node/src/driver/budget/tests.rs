@@ -106,3 +106,32 @@ fn transfer_is_stalled_only_after_a_whole_period() {
     drop(stalled);
     assert!(!transfers.end_period());
 }
+
+#[tokio::test]
+async fn smaller_charges_do_not_starve_a_large_one() {
+    let busy = Caller::fresh();
+    for waiting in [busy, Caller::fresh()] {
+        let budget = Budget::new(Gauge::default());
+        let mut held = fill(&budget, busy, MIB);
+        let mut large = pin!(budget.wait(Requests, waiting, CHARGE_BYTES_MAX, LONG));
+        assert!(large.as_mut().now_or_never().is_none());
+        held.pop();
+        assert!(budget.try_charge(Requests, busy, MIB).is_none());
+        assert!(budget.try_charge(Requests, busy, 1).is_some());
+        assert!(budget.try_charge(Requests, Caller::fresh(), MIB).is_some());
+        drop(held);
+        assert!(large.await.is_some());
+    }
+}
+
+#[tokio::test]
+async fn cancelled_waiter_unblocks_the_waiters_behind_it() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let _held = budget.force(Requests, caller, 8 * MIB);
+    let mut large = Box::pin(budget.wait(Requests, caller, CHARGE_BYTES_MAX, LONG));
+    let mut later = pin!(budget.wait(Requests, caller, MIB, LONG));
+    assert!(large.as_mut().now_or_never().is_none());
+    assert!(later.as_mut().now_or_never().is_none());
+    drop(large);
+    assert!(matches!(later.now_or_never(), Some(Some(_))));
+}
