@@ -129,8 +129,8 @@ pub(crate) const BUDGET_PART_BYTES: usize = 32 << 20;
 /// The further bytes in each part that only small charges can use, so that large requests cannot keep small ones out.
 pub(crate) const BUDGET_RESERVE_BYTES: usize = 4 << 20;
 
-/// The most bytes that HTTP/2 may buffer for all requests that wait for a charge. It equals four full stream windows.
-pub(crate) const BUDGET_UNREAD_BYTES: usize = 16 << 20;
+/// The most bytes in the bodies of all requests that wait for a charge. With it, 32 clients can write the largest value at once.
+pub(crate) const BUDGET_UNREAD_BYTES: usize = 32 << 20;
 
 /// The largest charge that can use the reserve, in bytes. It covers a put or get of about 14 KiB.
 pub(crate) const SMALL_CHARGE_BYTES_MAX: usize = 32 << 10;
@@ -148,8 +148,11 @@ pub(crate) const REQUEST_BASE_BYTES: usize = 4 << 10;
 /// The largest charge that a request releases while it waits for changes, in bytes. Larger requests would add up to too much memory.
 pub(crate) const IDLE_REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// How long a new request waits for its charge. The pings of a Pipe wait behind it.
+/// How long a new request waits for its charge if no other waiting request is admitted. The pings of a Pipe wait behind it.
 pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a new request waits for its charge while the queue advances, so that a busy node slows its clients down before it rejects them.
+pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The rows in a page whose full size did not fit into the budget in time. A page of this many ordinary rows fits into the reserve.
 pub(crate) const SHORT_PAGE_ROWS: u32 = 8;

@@ -14,6 +14,7 @@ mod transfers;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(crate) use self::request::RequestMemory;
 pub(crate) use self::transfers::{Transfer, Transfers};
 use super::caller::{Caller, Shares};
 use crate::limits::{
-    BUDGET_PART_BYTES, BUDGET_RESERVE_BYTES, BUDGET_UNREAD_BYTES, CHARGE_BYTES_MAX,
+    BUDGET_PART_BYTES, BUDGET_RESERVE_BYTES, BUDGET_UNREAD_BYTES, CHARGE_BYTES_MAX, MEMORY_WAIT,
     SMALL_CHARGE_BYTES_MAX,
 };
 use crate::lock::lock;
@@ -44,7 +45,7 @@ pub enum BudgetPart {
 pub(crate) struct Budget {
     requests: Pool,
     replies: Pool,
-    /// One permit for each byte that HTTP/2 may buffer for the requests that wait for a charge.
+    /// One permit for each byte of the bodies of the requests that wait for a charge.
     unread: Semaphore,
     /// The total of all charges.
     charged: Gauge,
@@ -64,6 +65,8 @@ struct Queue {
     shares: Shares,
     /// In the order of arrival.
     waiters: Vec<Waiter>,
+    /// The number of waiters that have been granted a share so far.
+    grants: u64,
 }
 
 struct Waiter {
@@ -124,6 +127,7 @@ impl Pool {
             queue: Mutex::new(Queue {
                 shares: Shares::of(BUDGET_PART_BYTES),
                 waiters: Vec::new(),
+                grants: 0,
             }),
         }
     }
@@ -236,8 +240,8 @@ impl Budget {
         timeout(patience, granted).await.ok()?.ok()
     }
 
-    /// Waits for the charge of a new request. `unread` is the most bytes that its transport buffers meanwhile. If those do not fit, the
-    /// request cannot wait.
+    /// Waits for the charge of a new request. `unread` is the part of its body that is in memory meanwhile. If that does not fit, the
+    /// request cannot wait. It also stops waiting once the queue has not advanced for [`MEMORY_WAIT`].
     pub(crate) async fn admit(
         self: &Arc<Budget>,
         caller: Caller,
@@ -261,12 +265,20 @@ impl Budget {
                 BudgetPart::Replies,
                 caller,
                 SMALL_CHARGE_BYTES_MAX + 1,
-                patience,
+                patience.min(MEMORY_WAIT),
             )
             .await?;
         }
-        self.wait(BudgetPart::Requests, caller, bytes, patience)
-            .await
+        let mut waiting = pin!(self.wait(BudgetPart::Requests, caller, bytes, patience));
+        let grants = || lock(&self.requests.queue).grants;
+        loop {
+            let before = grants();
+            match timeout(MEMORY_WAIT, waiting.as_mut()).await {
+                Ok(charge) => return charge,
+                Err(_) if grants() == before => return None,
+                Err(_) => {}
+            }
+        }
     }
 
     /// Grants the charges of all waiters that fit and whose turn it is.
@@ -281,6 +293,7 @@ impl Budget {
             let is_reserved = pool.try_reserve(waiter.bytes);
             let is_next = !ahead.blocks(waiter.caller, &queue.shares);
             if is_reserved || (is_next && queue.shares.take(waiter.caller, waiter.bytes)) {
+                queue.grants += u64::from(!is_reserved);
                 served.push((waiter, is_reserved));
             } else {
                 ahead.add(waiter.caller, &queue.shares);
@@ -366,12 +379,24 @@ impl Charge {
         }
     }
 
-    /// Replaces an estimate with the actual size, but with at most [`CHARGE_BYTES_MAX`]. Returns false if the charge cannot grow.
-    pub(crate) fn try_settle(&mut self, bytes: usize) -> bool {
-        if bytes < self.bytes {
-            self.shrink_to(bytes);
+    /// Replaces the estimate for a request with its actual size, but with at most [`CHARGE_BYTES_MAX`]. If the charge cannot grow, the
+    /// request releases it and waits to be admitted again, with the `received` bytes of its body. Returns false if that fails.
+    pub(crate) async fn settle(
+        &mut self,
+        bytes: usize,
+        received: usize,
+        patience: Duration,
+    ) -> bool {
+        self.shrink_to(bytes);
+        if self.try_grow_to(bytes.min(CHARGE_BYTES_MAX)) {
+            return true;
         }
-        self.try_grow_to(bytes.min(CHARGE_BYTES_MAX))
+        self.shrink_to(0);
+        let admitted = self
+            .budget
+            .admit(self.caller, bytes, received, patience)
+            .await;
+        admitted.map(|charge| *self = charge).is_some()
     }
 }
 

@@ -20,7 +20,7 @@ use crate::access::{Credentials, Principal};
 use crate::driver::{Charge, RequestMemory};
 use crate::failure::Failure;
 use crate::http::outgoing::charge_response;
-use crate::limits::{MEMORY_WAIT, STREAM_WINDOW_BYTES};
+use crate::limits::MEMORY_WAIT_MAX;
 use crate::service::Edge;
 use crate::service::request::gate::{CALLS, DESCRIBE_SITE, JOIN};
 
@@ -116,8 +116,9 @@ impl Gate {
             call,
             shown,
             caller: principal.caller,
-            unread: start.length.min(STREAM_WINDOW_BYTES as usize),
-            patience: timeout_in(&head.headers).map_or(MEMORY_WAIT, |it| MEMORY_WAIT.min(it / 2)),
+            reads_ahead: true,
+            patience: timeout_in(&head.headers)
+                .map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2)),
         };
         let received = reader.receive(start, &terms).await?.map_err(reject)?;
         let _transfer = shown.transfers.begin();

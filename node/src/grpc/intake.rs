@@ -28,10 +28,7 @@ use super::schema::{Call, keyspace_in};
 use crate::access::{Credentials, Principal, Who};
 use crate::driver::RequestMemory;
 use crate::failure::Failure;
-use crate::limits::{
-    MEMORY_WAIT, MESSAGE_BYTES_MAX, PIPE_CHUNK_BYTES, PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX,
-    STREAM_WINDOW_BYTES,
-};
+use crate::limits::{MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX, PIPE_CHUNK_BYTES, PIPE_TURN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// Serves `Kv.Pipe`.
@@ -97,15 +94,11 @@ impl Intake {
             call: self.call,
             shown: &self.shown,
             caller: principal.caller,
-            // The requests behind this one probably have a similar size.
-            unread: start
-                .length
-                .saturating_mul(PIPE_IN_FLIGHT_MAX)
-                .min(STREAM_WINDOW_BYTES as usize),
+            reads_ahead: false,
             patience: if self.was_rejected {
                 Duration::ZERO
             } else {
-                MEMORY_WAIT
+                MEMORY_WAIT_MAX
             },
         };
         let received = match principal.authenticate() {

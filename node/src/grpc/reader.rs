@@ -1,10 +1,12 @@
 //! Splits the body of a call into its encoded messages, so that each can be rejected or charged before it is buffered and decoded.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, Bytes};
 use futures_util::StreamExt as _;
+use futures_util::future::{Either, FutureExt as _, select};
 use tonic::{Code, Status};
 
 use super::schema::{Call, Schema, Undecodable};
@@ -58,17 +60,18 @@ pub(super) struct Terms<'a> {
     pub(super) call: Call,
     pub(super) shown: &'a Credentials,
     pub(super) caller: Caller,
-    /// The most bytes that the stream buffers while the message waits for its charge.
-    pub(super) unread: usize,
+    /// Whether the message is read while it waits for its charge. Unread unary calls would fill the window of their connection, so that
+    /// the admitted calls could not arrive. A rejection leaves the reader in the middle of the message.
+    pub(super) reads_ahead: bool,
     pub(super) patience: Duration,
 }
 
 impl Terms<'_> {
-    async fn charge(&self, bytes: usize) -> Result<Charge, Failure> {
+    async fn charge(&self, bytes: usize, start: &Start) -> Result<Charge, Failure> {
         let charge = self
             .edge
             .budget()
-            .admit(self.caller, bytes, self.unread, self.patience)
+            .admit(self.caller, bytes, start.length, self.patience)
             .await;
         charge.ok_or_else(|| self.edge.out_of_memory())
     }
@@ -166,12 +169,14 @@ impl Reader {
         let (mut message, plain) = (start.bytes.clone(), REQUEST_BASE_BYTES + 2 * start.length);
         let mut estimate = None;
         if !start.is_complete() {
-            estimate = match terms.charge(plain + LIST_ALLOWANCE_BYTES).await {
-                Ok(charge) => Some(charge),
+            match self
+                .read_rest(start, terms, plain + LIST_ALLOWANCE_BYTES)
+                .boxed()
+                .await?
+            {
+                Ok((whole, charge)) => (message, estimate) = (whole, Some(charge)),
                 Err(failure) => return Ok(Err(failure)),
-            };
-            let _transfer = terms.shown.transfers.begin();
-            message = self.read(message, start.length).await?;
+            }
             self.left = 0;
         }
         let bytes = match terms.schema.list_bytes(terms.call, &message) {
@@ -180,14 +185,43 @@ impl Reader {
             Err(Undecodable::Malformed) => return Err(malformed()),
         };
         let charge = match estimate {
-            None => terms.charge(bytes).await,
-            // Do not wait while holding a charge.
-            Some(mut charge) => match charge.try_settle(bytes) {
+            None => terms.charge(bytes, start).await,
+            Some(mut charge) => match charge
+                .settle(bytes, start.length, terms.patience)
+                .boxed()
+                .await
+            {
                 true => Ok(charge),
                 false => Err(terms.edge.out_of_memory()),
             },
         };
         Ok(charge.map(|charge| (message, charge)))
+    }
+
+    /// Waits for a charge of `bytes`, and reads the rest of a large message.
+    async fn read_rest(
+        &mut self,
+        start: &Start,
+        terms: &Terms<'_>,
+        bytes: usize,
+    ) -> Result<Result<(Bytes, Charge), Failure>, Status> {
+        let _transfer = terms.shown.transfers.begin();
+        let charging = pin!(terms.charge(bytes, start));
+        let mut reading = pin!(self.read(start.bytes.clone(), start.length));
+        let charge = match terms.reads_ahead {
+            true => match select(charging, reading.as_mut()).await {
+                Either::Left((charge, _)) => charge,
+                Either::Right((message, charging)) => {
+                    let message = message?;
+                    return Ok(charging.await.map(|charge| (message, charge)));
+                }
+            },
+            false => charging.await,
+        };
+        match charge {
+            Ok(charge) => Ok(Ok((reading.await?, charge))),
+            Err(failure) => Ok(Err(failure)),
+        }
     }
 
     /// Discards the rest of the body.

@@ -24,7 +24,7 @@ use crate::failure::Failure;
 use crate::json::structure_bytes;
 use crate::limits::{
     HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN, LIST_ALLOWANCE_BYTES,
-    LIST_BYTES_MAX, MEMORY_WAIT, REQUEST_BASE_BYTES, SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
+    LIST_BYTES_MAX, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES, SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::service::Edge;
 use crate::service::request::command::Command;
@@ -127,7 +127,10 @@ async fn receive(
     if structure > LIST_BYTES_MAX {
         return Err(Failure::too_many_items(""));
     }
-    match charge.try_settle(plain(bytes.len()) + structure) {
+    match charge
+        .settle(plain(bytes.len()) + structure, bytes.len(), MEMORY_WAIT_MAX)
+        .await
+    {
         true => Ok((bytes, charge)),
         false => Err(edge.out_of_memory()),
     }
@@ -187,7 +190,7 @@ pub(super) async fn read(
     let admitted = match declared <= most {
         true => edge
             .budget()
-            .admit(caller, cost(declared), unread, MEMORY_WAIT)
+            .admit(caller, cost(declared), unread, MEMORY_WAIT_MAX)
             .await
             .ok_or_else(overloaded),
         false => Err(Rejection::TooLarge(most)),
@@ -210,7 +213,8 @@ pub(super) async fn read(
         if size > most {
             break Rejection::TooLarge(most);
         }
-        if size > declared && !charge.try_settle(cost(size)) {
+        let needed = cost(size);
+        if size > declared && !charge.settle(needed, size, MEMORY_WAIT_MAX).await {
             break overloaded();
         }
         bytes.extend_from_slice(&chunk);

@@ -135,3 +135,37 @@ async fn cancelled_waiter_unblocks_the_waiters_behind_it() {
     drop(large);
     assert!(matches!(later.now_or_never(), Some(Some(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_request_waits_only_while_the_queue_advances() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let mut held = fill(&budget, caller, MIB);
+    let mut waiting = [(); 3].map(|()| Box::pin(budget.admit(caller, MIB, MIB, LONG)));
+    assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
+    let [first, mut second, mut third] = waiting;
+    held.pop();
+    let _first = first.await.unwrap();
+    tokio::time::advance(2 * MEMORY_WAIT).await;
+    assert!(second.as_mut().now_or_never().is_none());
+    assert!(third.as_mut().now_or_never().is_none());
+    held.pop();
+    let _second = second.await.unwrap();
+    let began = tokio::time::Instant::now();
+    assert!(third.await.is_none());
+    assert!(began.elapsed() < 3 * MEMORY_WAIT);
+}
+
+#[tokio::test]
+async fn request_that_exceeds_its_estimate_waits_for_the_rest() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let mut held = fill(&budget, caller, MIB);
+    let mut charge = held.pop().unwrap();
+    let mut settled = Box::pin(charge.settle(4 * MIB, MIB, LONG));
+    assert!(settled.as_mut().now_or_never().is_none());
+    drop(held);
+    assert!(settled.await);
+    assert_eq!(
+        (charge.bytes(), budget.charged.get()),
+        (4 * MIB, 4 * MIB as i64)
+    );
+}

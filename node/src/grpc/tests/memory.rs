@@ -211,3 +211,17 @@ async fn reply_stays_charged_until_the_server_drops_its_bytes() {
     assert_eq!(node.edge.metrics.request_memory.get(), 0);
     assert!(!shown.transfers.end_period());
 }
+
+#[tokio::test]
+async fn concurrent_large_calls_on_one_connection_all_succeed() {
+    let node = run(ALONE).await;
+    let kv = node.kv().await;
+    // The calls exceed the caller's share, and those that wait exceed the connection's window.
+    let calls = (0..20_u8).map(|key| {
+        let mut kv = kv.clone();
+        async move { kv.put(put(&[key], &vec![7; 1 << 20])).await }
+    });
+    for result in futures_util::future::join_all(calls).await {
+        result.unwrap();
+    }
+}
