@@ -170,6 +170,10 @@ pub(crate) const MESSAGE_START_BYTES: usize = 256;
 /// The most memory that the lists of one request may take when decoded, in bytes. The lists of a valid request take less than half.
 pub(crate) const LIST_BYTES_MAX: usize = 16 << 20;
 
+/// The most memory that the lists of a small request without valid credentials may take, in bytes. Such a request is decoded, so that the
+/// audit log names its keyspaces. The limit covers a transaction of 100 items.
+pub(crate) const DENIED_LIST_BYTES_MAX: usize = 256 << 10;
+
 /// The memory for its lists with which a large request is admitted before they are counted, in bytes. It covers the largest batch.
 pub(crate) const LIST_ALLOWANCE_BYTES: usize = 1 << 20;
 

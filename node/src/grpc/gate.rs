@@ -95,18 +95,25 @@ impl Gate {
             .next_message()
             .await
             .and_then(|it| it.ok_or_else(malformed));
-        let keyspace = start.as_ref().map_or("", |it| keyspace_in(&it.bytes));
+        let first_bytes = start.as_ref().map_or(&[][..], |it| &it.bytes[..]);
         let reject = |failure: Failure| {
             self.edge.refusal(match call.command {
-                Some(command) => self
-                    .edge
-                    .reject_undecoded(principal, command, keyspace, failure),
+                Some(command) => self.edge.reject_undecoded(
+                    principal,
+                    command,
+                    keyspace_in(command, first_bytes),
+                    failure,
+                ),
                 None => failure,
             })
         };
-        // The handlers of `Join` and `Describe` authorize their callers, and their requests are small.
-        let is_exempt = call.command.is_none() && start.as_ref().is_ok_and(|it| it.is_complete());
-        if !is_exempt && let Err(denial) = principal.authenticate() {
+        let denial = principal.authenticate().err();
+        let is_denied = denial.is_some();
+        if let Some(denial) = denial
+            && !start
+                .as_ref()
+                .is_ok_and(|it| it.is_cheap(self.schema, call))
+        {
             return Err(reject(denial.into()));
         }
         let start = start.as_ref().map_err(Status::clone)?;
@@ -121,8 +128,11 @@ impl Gate {
                 .map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2)),
         };
         let received = reader.receive(start, &terms).await?.map_err(reject)?;
-        let _transfer = shown.transfers.begin();
-        reader.finish().await?;
+        // A caller without credentials must not keep a charge by leaving its stream open.
+        if !is_denied {
+            let _transfer = shown.transfers.begin();
+            reader.finish().await?;
+        }
         Ok(received)
     }
 }

@@ -102,8 +102,8 @@ impl Intake {
             },
         };
         let received = match principal.authenticate() {
-            Ok(()) => self.reader.receive(&start, &terms).await?,
-            Err(denial) => Err(Failure::from(denial)),
+            Err(denial) if !start.is_cheap(terms.schema, terms.call) => Err(Failure::from(denial)),
+            _ => self.reader.receive(&start, &terms).await?,
         };
         self.was_rejected = received.is_err();
         let incoming = match received {
@@ -117,7 +117,7 @@ impl Intake {
                     failure = edge.reject_undecoded(
                         &principal,
                         command,
-                        keyspace_in(outline.request),
+                        keyspace_in(command, outline.request),
                         failure,
                     );
                 }
@@ -144,7 +144,7 @@ impl Intake {
         let is_fresh =
             start.is_complete() && !self.was_rejected && self.identified_ago < PIPE_TURN_MAX;
         let principal = match self.principal.take() {
-            Some(principal) if is_fresh => return principal,
+            Some(principal) if is_fresh && principal.authenticate().is_ok() => return principal,
             // The previous request has already waited for the access rules.
             Some(principal) if principal.is_unknown() => self.gate.edge.identify_now(&self.shown),
             _ => self.gate.edge.identify(&self.shown).await,

@@ -14,8 +14,8 @@ use crate::access::Credentials;
 use crate::driver::{Caller, Charge};
 use crate::failure::Failure;
 use crate::limits::{
-    LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BASE_BYTES, REQUEST_BYTES_MAX,
-    SMALL_BODY_BYTES_MAX,
+    DENIED_LIST_BYTES_MAX, LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BASE_BYTES,
+    REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
 };
 use crate::service::Edge;
 
@@ -50,6 +50,14 @@ pub(super) struct Start {
 impl Start {
     pub(super) fn is_complete(&self) -> bool {
         self.bytes.len() == self.length
+    }
+
+    /// Whether the message is small enough to be decoded for a caller without valid credentials. Its handler then authorizes it.
+    pub(super) fn is_cheap(&self, schema: &'static Schema, call: Call) -> bool {
+        self.is_complete()
+            && schema
+                .list_bytes(call, &self.bytes)
+                .is_ok_and(|it| it <= DENIED_LIST_BYTES_MAX)
     }
 }
 

@@ -189,7 +189,13 @@ impl Schema {
 }
 
 /// The name of the keyspace if a request starts with it, or else an empty string.
-pub(super) fn keyspace_in(mut start: &[u8]) -> &str {
+pub(super) fn keyspace_in(command: Command, mut start: &[u8]) -> &str {
+    // A transaction starts with its first item.
+    if command == Command::Transact
+        && let Some((_, Value::Bytes(item) | Value::Truncated(item))) = next_field(&mut start)
+    {
+        start = item;
+    }
     match next_field(&mut start) {
         Some((KEYSPACE_FIELD, Value::Bytes(name))) => str::from_utf8(name).unwrap_or_default(),
         _ => "",
@@ -318,6 +324,17 @@ mod tests {
         let encoded = request.encode_to_vec();
         let outline = Schema::get().unwrap().outline(&encoded[..40]);
         assert_eq!((outline.id, outline.command), (Some(7), Some(Command::Put)));
-        assert_eq!(keyspace_in(outline.request), "profiles");
+        assert_eq!(keyspace_in(Command::Put, outline.request), "profiles");
+
+        let item = v1::TransactItem {
+            keyspace: "profiles".to_owned(),
+            key: vec![0; 1000].into(),
+            ..v1::TransactItem::default()
+        };
+        let transaction = wrap(1, &item.encode_to_vec());
+        assert_eq!(
+            keyspace_in(Command::Transact, &transaction[..40]),
+            "profiles"
+        );
     }
 }

@@ -23,8 +23,9 @@ use crate::driver::{Caller, Charge, RequestMemory};
 use crate::failure::Failure;
 use crate::json::structure_bytes;
 use crate::limits::{
-    HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN, LIST_ALLOWANCE_BYTES,
-    LIST_BYTES_MAX, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES, SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
+    DENIED_LIST_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN,
+    LIST_ALLOWANCE_BYTES, LIST_BYTES_MAX, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES,
+    SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::service::Edge;
 use crate::service::request::command::Command;
@@ -100,23 +101,24 @@ async fn receive(
     principal: &Principal,
 ) -> Result<(Vec<u8>, Charge), Failure> {
     let denial = principal.authenticate().err();
-    let most = match (denial.clone(), Route::of(head)) {
-        (None, _) => HTTP_BODY_BYTES_MAX,
-        (Some(_), Route::Other) => SMALL_BODY_BYTES_MAX,
-        (Some(denial), _) => {
-            discard(Request::from_parts(head.clone(), body)).await;
-            return Err(denial.into());
-        }
+    // Without valid credentials, only a small request is parsed. Its handler then rejects it, and names its keyspaces in the audit log.
+    let is_denied = denial.is_some();
+    let (most, structure_max) = match is_denied {
+        true => (SMALL_BODY_BYTES_MAX, DENIED_LIST_BYTES_MAX),
+        false => (HTTP_BODY_BYTES_MAX, LIST_BYTES_MAX),
     };
+    let denial_or = |other: Failure| denial.clone().map_or(other, Failure::from);
     // The body, its parsed strings and the converted request exist at the same time.
     let plain = |bytes: usize| REQUEST_BASE_BYTES + 3 * bytes;
     // A list of short items takes up to 32 times its text, and the largest batch twice as much as in protobuf.
-    let estimate = |bytes: usize| plain(bytes) + (32 * bytes).min(2 * LIST_ALLOWANCE_BYTES);
+    let estimate = |bytes: usize| match is_denied {
+        // A caller without credentials must not keep a charge by sending its body slowly.
+        true => 0,
+        false => plain(bytes) + (32 * bytes).min(2 * LIST_ALLOWANCE_BYTES),
+    };
     let read = read(edge, head, body, shown, principal.caller, most, estimate).await;
     let (bytes, mut charge) = read.map_err(|rejection| match rejection {
-        Rejection::TooLarge(most) => {
-            denial.map_or_else(|| Failure::request_too_large(most), Failure::from)
-        }
+        Rejection::TooLarge(most) => denial_or(Failure::request_too_large(most)),
         Rejection::Overloaded => Failure::out_of_memory(),
         Rejection::Incomplete | Rejection::Forbidden(_) => Failure::invalid(
             "",
@@ -124,8 +126,8 @@ async fn receive(
         ),
     })?;
     let structure = structure_bytes(&bytes);
-    if structure > LIST_BYTES_MAX {
-        return Err(Failure::too_many_items(""));
+    if structure > structure_max {
+        return Err(denial_or(Failure::too_many_items("")));
     }
     match charge
         .settle(plain(bytes.len()) + structure, bytes.len(), MEMORY_WAIT_MAX)

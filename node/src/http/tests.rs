@@ -729,12 +729,23 @@ async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
         "/v1/admin/repair",
         "/ui/tables/Scan",
     ] {
-        assert_eq!(
-            ask(address, "POST", path, "not JSON").await.0,
-            401,
-            "{path}"
-        );
+        assert_eq!(ask(address, "POST", path, &many).await.0, 401, "{path}");
     }
+    // A small request is parsed, so that its rejection is counted in its keyspace.
+    let keyspace = node
+        .edge
+        .names()
+        .keyspace_name(hansa_consistency::key::KeyspaceId(0))
+        .to_owned();
+    let get = json!({"keyspace": keyspace, "key": "k"}).to_string();
+    assert_eq!(ask(address, "POST", "/v1/kv/get", &get).await.0, 401);
+    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let labels = [keyspace.as_str(), "get", "unauthenticated"].map(|it| format!("\"{it}\""));
+    assert!(
+        text.lines()
+            .any(|line| labels.iter().all(|it| line.contains(it))),
+        "{text}"
+    );
     assert_eq!(ask(address, "POST", "/v1/kv/request_id", "{}").await.0, 200);
     assert_eq!(
         ask(address, "POST", "/v1/kv/request_id", &many).await.0,

@@ -101,10 +101,13 @@ async fn credentials_are_checked_before_a_request_is_inspected() {
         "\"put\"",
         "\"unauthenticated\"",
     ];
-    let series = text
-        .lines()
-        .find(|line| labels.iter().all(|it| line.contains(it)));
-    assert!(series.is_some_and(|it| it.ends_with(" 2")), "{text}");
+    // The small put was decoded, so its level is known.
+    for level in ["\"unknown\"", "\"eventual\""] {
+        let series = text
+            .lines()
+            .find(|line| line.contains(level) && labels.iter().all(|it| line.contains(it)));
+        assert!(series.is_some_and(|it| it.ends_with(" 1")), "{text}");
+    }
 }
 
 #[tokio::test]
