@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::timeout;
 
 pub(crate) use self::request::RequestMemory;
@@ -240,6 +240,26 @@ impl Budget {
         timeout(patience, granted).await.ok()?.ok()
     }
 
+    /// Whether the caller has unsent replies while the budget is exceeded. The reply to a write or a pull cannot be dropped, so its charge
+    /// is forced, and a caller must not pile up such replies.
+    fn has_backlog(&self, caller: Caller) -> bool {
+        self.replies.is_overdrawn.load(Ordering::Relaxed)
+            && lock(&self.replies.queue).shares.is_held_by(caller)
+    }
+
+    /// Charges a new request if it does not have to wait.
+    pub(crate) fn try_admit(self: &Arc<Budget>, caller: Caller, bytes: usize) -> Option<Charge> {
+        match self.has_backlog(caller) {
+            true => None,
+            false => self.try_charge(BudgetPart::Requests, caller, bytes.min(CHARGE_BYTES_MAX)),
+        }
+    }
+
+    /// Takes memory for the body of a request that has no charge yet.
+    pub(crate) fn try_buffer(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        self.unread.try_acquire_many(bytes as u32).ok()
+    }
+
     /// Waits for the charge of a new request. `unread` is the part of its body that is in memory meanwhile. If that does not fit, the
     /// request cannot wait. It also stops waiting once the queue has not advanced for [`MEMORY_WAIT`].
     pub(crate) async fn admit(
@@ -249,17 +269,11 @@ impl Budget {
         unread: usize,
         patience: Duration,
     ) -> Option<Charge> {
-        // The reply to a write or a pull cannot be dropped, so its charge is forced. A caller must not pile up such replies.
-        let has_backlog = self.replies.is_overdrawn.load(Ordering::Relaxed)
-            && lock(&self.replies.queue).shares.is_held_by(caller);
-        if !has_backlog
-            && let Some(charge) =
-                self.try_charge(BudgetPart::Requests, caller, bytes.min(CHARGE_BYTES_MAX))
-        {
+        if let Some(charge) = self.try_admit(caller, bytes) {
             return Some(charge);
         }
-        let _unread = self.unread.try_acquire_many(unread as u32).ok()?;
-        if has_backlog {
+        let _unread = self.try_buffer(unread)?;
+        if self.has_backlog(caller) {
             // The amount is too large for the reserve, so it is granted only when the caller is within its share again.
             self.wait(
                 BudgetPart::Replies,

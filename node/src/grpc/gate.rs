@@ -123,7 +123,6 @@ impl Gate {
             call,
             shown,
             caller: principal.caller,
-            reads_ahead: true,
             patience: timeout_in(&head.headers)
                 .map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2)),
         };

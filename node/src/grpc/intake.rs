@@ -94,7 +94,6 @@ impl Intake {
             call: self.call,
             shown: &self.shown,
             caller: principal.caller,
-            reads_ahead: false,
             patience: if self.was_rejected {
                 Duration::ZERO
             } else {

@@ -1,12 +1,10 @@
 //! Splits the body of a call into its encoded messages, so that each can be rejected or charged before it is buffered and decoded.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, Bytes};
-use futures_util::StreamExt as _;
-use futures_util::future::{Either, FutureExt as _, select};
+use futures_util::{FutureExt as _, StreamExt as _};
 use tonic::{Code, Status};
 
 use super::schema::{Call, Schema, Undecodable};
@@ -68,9 +66,6 @@ pub(super) struct Terms<'a> {
     pub(super) call: Call,
     pub(super) shown: &'a Credentials,
     pub(super) caller: Caller,
-    /// Whether the message is read while it waits for its charge. Unread unary calls would fill the window of their connection, so that
-    /// the admitted calls could not arrive. A rejection leaves the reader in the middle of the message.
-    pub(super) reads_ahead: bool,
     pub(super) patience: Duration,
 }
 
@@ -177,14 +172,17 @@ impl Reader {
         let (mut message, plain) = (start.bytes.clone(), REQUEST_BASE_BYTES + 2 * start.length);
         let mut estimate = None;
         if !start.is_complete() {
-            match self
-                .read_rest(start, terms, plain + LIST_ALLOWANCE_BYTES)
-                .boxed()
-                .await?
-            {
-                Ok((whole, charge)) => (message, estimate) = (whole, Some(charge)),
-                Err(failure) => return Ok(Err(failure)),
-            }
+            let budget = terms.edge.budget();
+            estimate = budget.try_admit(terms.caller, plain + LIST_ALLOWANCE_BYTES);
+            // Read the message before it waits. Unread calls would fill the window of their connection, so that the admitted calls could
+            // not arrive.
+            let Some(_buffered) =
+                budget.try_buffer(if estimate.is_some() { 0 } else { start.length })
+            else {
+                return Ok(Err(terms.edge.out_of_memory()));
+            };
+            let _transfer = terms.shown.transfers.begin();
+            message = self.read(message, start.length).await?;
             self.left = 0;
         }
         let bytes = match terms.schema.list_bytes(terms.call, &message) {
@@ -204,32 +202,6 @@ impl Reader {
             },
         };
         Ok(charge.map(|charge| (message, charge)))
-    }
-
-    /// Waits for a charge of `bytes`, and reads the rest of a large message.
-    async fn read_rest(
-        &mut self,
-        start: &Start,
-        terms: &Terms<'_>,
-        bytes: usize,
-    ) -> Result<Result<(Bytes, Charge), Failure>, Status> {
-        let _transfer = terms.shown.transfers.begin();
-        let charging = pin!(terms.charge(bytes, start));
-        let mut reading = pin!(self.read(start.bytes.clone(), start.length));
-        let charge = match terms.reads_ahead {
-            true => match select(charging, reading.as_mut()).await {
-                Either::Left((charge, _)) => charge,
-                Either::Right((message, charging)) => {
-                    let message = message?;
-                    return Ok(charging.await.map(|charge| (message, charge)));
-                }
-            },
-            false => charging.await,
-        };
-        match charge {
-            Ok(charge) => Ok(Ok((reading.await?, charge))),
-            Err(failure) => Ok(Err(failure)),
-        }
     }
 
     /// Discards the rest of the body.
