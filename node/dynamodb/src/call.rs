@@ -17,6 +17,7 @@ use crate::catalog::Catalog;
 use crate::constraints::{ACCOUNT, table_name};
 use crate::error::{Error, Result, outcome};
 use crate::format::FormatHistory;
+use crate::memory::Memory;
 use crate::native::{Native, at, lock};
 use crate::retries::{Attempt, Rejections, WriteId};
 use crate::table::Table;
@@ -36,6 +37,7 @@ pub(crate) struct Call<'a> {
     pub(crate) client: Client,
     pub(crate) trail: Trail<'a>,
     pub(crate) native: Native,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) attempt: Attempt,
     /// The ID of a write from an SDK. It needs stored format 5.
     pub(crate) id: Option<WriteId>,
@@ -83,13 +85,16 @@ impl<'a> Call<'a> {
         let trail = Trail::new(node, &client, target);
         node.check_serving()
             .inspect_err(|it| trail.end(it.reason))?;
+        let memory = Arc::new(Memory::new(node, &client));
         Ok(Call {
             service,
             trail,
             native: Native {
                 client: Some(client.clone()),
+                memory: Some(Arc::clone(&memory)),
                 ..Native::new(node)
             },
+            memory,
             client,
             attempt: Attempt::ONLY,
             id: None,

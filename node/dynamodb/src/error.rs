@@ -151,6 +151,10 @@ impl Error {
         [THROTTLING, UNAVAILABLE, CONFLICT].contains(&self.kind) || self.may_have_applied()
     }
 
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.kind == THROTTLING && self.reason == "OVERLOADED"
+    }
+
     pub(crate) fn may_have_applied(&self) -> bool {
         [INTERNAL, IN_PROGRESS].contains(&self.kind)
     }

@@ -23,9 +23,6 @@ pub(crate) const SUBSTITUTIONS_BYTES_MAX: usize = 2 << 20;
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
 pub(crate) const BATCH_GET_KEYS_MAX: usize = 100;
 pub(crate) const BATCH_GET_BYTES_MAX: usize = 16 << 20;
-/// The JSON after which a batch or a page ends early. DynamoDB's sizes do not bound the memory, because a number can take 64 times its size
-/// in JSON. This is twice the size of the largest batch, so that ordinary items reach DynamoDB's limits first.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 2 * BATCH_GET_BYTES_MAX;
 pub(crate) const BATCH_WRITES_MAX: usize = 25;
 pub(crate) const TRANSACTION_ITEMS_MAX: usize = 100;
 pub(crate) const TRANSACTION_BYTES_MAX: usize = 4 << 20;
@@ -40,8 +37,17 @@ pub(crate) const STREAM_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// The body of a compressed request after decompression. An uncompressed body has the same limit.
 pub(crate) const DECOMPRESSED_BODY_BYTES_MAX: usize = 16 << 20;
-/// The decompressed bodies of all requests in progress, so that many small requests cannot exhaust the memory.
-pub(crate) const DECOMPRESSED_BODIES_BYTES_MAX: usize = 128 << 20;
+
+/// The memory of the trees of items and expression values, as a multiple of their JSON. The worst known case is about 13.
+pub(crate) const ITEM_EXPANSION: usize = 16;
+/// The same multiple for requests without items, which are parsed into general JSON trees.
+pub(crate) const DEFINITION_EXPANSION: usize = 100;
+/// The copies of a stored value that a read holds: the value, and its part of the response.
+pub(crate) const READ_COPIES: usize = 2;
+/// The copies of a stored value that a write holds: the old value, the new value, and the stream record.
+pub(crate) const WRITE_COPIES: usize = 3;
+/// The most memory that a request may hold while it waits for more. The budget does not count that memory meanwhile.
+pub(crate) const WAITING_REQUEST_BYTES_MAX: usize = 32 << 10;
 
 /// The time limit of a request. It is below the timeouts of the AWS SDKs, so that a client learns whether its write was applied.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(10);

@@ -13,7 +13,8 @@ use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::{self, Level};
 
 use crate::error::{Error, Result, ensure};
-use crate::limits::REQUEST_WITHIN;
+use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES};
+use crate::memory::Memory;
 use crate::table::Address;
 
 /// The attempts of a write whose outcome is unknown, and the pause between them.
@@ -22,6 +23,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The largest native page.
 pub(crate) const PAGE_ROWS_MAX: u32 = 1000;
+
+/// The memory that a read waits for after its result did not fit. It covers any item, and any page below the level `strong`.
+const READ_BYTES: usize = READ_COPIES * STORED_BYTES_MAX;
+
+/// The same memory for a strong page, which can read four times its size.
+const STRONG_PAGE_BYTES: usize = 4 * READ_BYTES;
 
 /// The sessions of request IDs that no write is using, each with its next number. They are reused, because a row remembers each session
 /// that has written it.
@@ -37,6 +44,8 @@ pub(crate) struct Native {
     pub(crate) node: LocalNode,
     /// `None` for the endpoint's own work.
     pub(crate) client: Option<Client>,
+    /// The charge of the client's request.
+    pub(crate) memory: Option<Arc<Memory>>,
     pub(crate) deadline: Instant,
     /// The ID of the next write, if another node must be able to derive it.
     pub(crate) request_id: Option<SingleUseId>,
@@ -115,6 +124,19 @@ pub(crate) fn at(level: Level) -> v1::RequestOptions {
     }
 }
 
+/// Charges a write for the stored values that it has read. `charged` is their largest size in its earlier evaluations.
+pub(crate) fn charge_write(
+    memory: Option<&Memory>,
+    charged: &mut usize,
+    bytes: usize,
+) -> Result<()> {
+    if let Some(memory) = memory.filter(|_| bytes > *charged) {
+        memory.require(WRITE_COPIES * (bytes - *charged))?;
+        *charged = bytes;
+    }
+    Ok(())
+}
+
 fn unexpected() -> Error {
     Error::internal("internal error: the node returned an unexpected kind of reply")
 }
@@ -125,6 +147,7 @@ impl Native {
         Native {
             node: node.clone(),
             client: None,
+            memory: None,
             deadline: Instant::now() + REQUEST_WITHIN,
             request_id: None,
         }
@@ -150,28 +173,70 @@ impl Native {
         }))
     }
 
+    /// Runs a read within the memory budget. If its result does not fit, the read waits for `wait_for` bytes and runs again. Without
+    /// `wait_for`, it fails.
+    async fn read(
+        &self,
+        request: &(dyn Fn() -> Result<Body> + Sync),
+        wait_for: Option<usize>,
+    ) -> Result<Reply> {
+        if let (Some(client), Some(memory)) = (&self.client, &self.memory) {
+            let body = request()?;
+            if let Some(reply) = self.node.try_read(client, body).await? {
+                return Ok(reply);
+            }
+            let bytes = wait_for.ok_or_else(|| memory.exhausted())?;
+            memory.wait_for(bytes).await?;
+        }
+        let body = request()?;
+        Ok(self.node.call(self.client.as_ref(), body).await?)
+    }
+
     pub(crate) async fn get(
         &self,
         address: &Address,
         options: v1::RequestOptions,
     ) -> Result<Version> {
-        let Address {
-            keyspace,
-            key,
-            sort,
-        } = address.clone();
-        let request = v1::GetRequest {
-            keyspace,
-            key,
-            sort,
-            options: self.timed(options)?,
-            ..Default::default()
+        self.read_row(address, options, Some(READ_BYTES)).await
+    }
+
+    /// Reads one of many rows that the request keeps. Fails without waiting if the value does not fit into the memory budget.
+    pub(crate) async fn try_get(
+        &self,
+        address: &Address,
+        options: v1::RequestOptions,
+    ) -> Result<Version> {
+        let version = self.read_row(address, options, None).await?;
+        if let (Some(memory), Some(value)) = (&self.memory, &version.value) {
+            ensure!(
+                memory.try_add(READ_COPIES * value.len()),
+                memory.exhausted()
+            );
+        }
+        Ok(version)
+    }
+
+    async fn read_row(
+        &self,
+        address: &Address,
+        options: v1::RequestOptions,
+        wait_for: Option<usize>,
+    ) -> Result<Version> {
+        let request = || -> Result<Body> {
+            let Address {
+                keyspace,
+                key,
+                sort,
+            } = address.clone();
+            Ok(Body::Get(v1::GetRequest {
+                keyspace,
+                key,
+                sort,
+                options: self.timed(options.clone())?,
+                ..Default::default()
+            }))
         };
-        let Reply::Get(reply) = self
-            .node
-            .call(self.client.as_ref(), Body::Get(request))
-            .await?
-        else {
+        let Reply::Get(reply) = self.read(&request, wait_for).await? else {
             return Err(unexpected());
         };
         let value = match reply.content {
@@ -206,13 +271,21 @@ impl Native {
         size: u32,
         options: v1::RequestOptions,
     ) -> Result<Page> {
-        let (mut query, position) = (query.clone(), (token, size, self.timed(options)?));
-        match &mut query {
-            Body::Scan(it) => (it.page_token, it.page_size, it.options) = position,
-            Body::QueryIndex(it) => (it.page_token, it.page_size, it.options) = position,
-            _ => return Err(unexpected()),
-        }
-        let (rows, next, header) = match self.node.call(self.client.as_ref(), query).await? {
+        let request = || -> Result<Body> {
+            let position = (token.clone(), size, self.timed(options.clone())?);
+            let mut query = query.clone();
+            match &mut query {
+                Body::Scan(it) => (it.page_token, it.page_size, it.options) = position,
+                Body::QueryIndex(it) => (it.page_token, it.page_size, it.options) = position,
+                _ => return Err(unexpected()),
+            }
+            Ok(query)
+        };
+        let wait_for = match options.level() {
+            Level::Strong => STRONG_PAGE_BYTES,
+            _ => READ_BYTES,
+        };
+        let (rows, next, header) = match self.read(&request, Some(wait_for)).await? {
             Reply::Scan(it) => (it.rows, it.next_page_token, it.header),
             Reply::QueryIndex(it) => (it.rows, it.next_page_token, it.header),
             _ => return Err(unexpected()),
@@ -366,7 +439,8 @@ impl Native {
         Err(doubt.unwrap_or_else(Error::timed_out))
     }
 
-    /// Runs a transaction whose function also has a result. Returns that of the run that took effect, which is the last one.
+    /// Runs a transaction whose function also has a result. Returns that of the run that took effect, which is the last one. A run
+    /// whose values do not fit into the memory budget writes nothing, and its result is that error.
     pub(crate) async fn transact_for<T: Send + 'static>(
         &self,
         rows: Vec<(Row, Access)>,
@@ -375,8 +449,16 @@ impl Native {
     ) -> std::result::Result<(Result<T>, v1::ReplyHeader), Failure> {
         let last = Arc::new(Mutex::new(Err(unexpected())));
         let shared = Arc::clone(&last);
+        let (memory, mut charged) = (self.memory.clone(), 0);
         let verdict = move |values: &[Observed]| {
-            let (result, writes) = evaluate(values);
+            let (result, writes) = match charge_write(
+                memory.as_deref(),
+                &mut charged,
+                Observed::total_bytes(values),
+            ) {
+                Ok(()) => evaluate(values),
+                Err(error) => (Err(error), vec![None; values.len()]),
+            };
             *lock(&shared) = result;
             Verdict::Commit(writes)
         };

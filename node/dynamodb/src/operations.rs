@@ -15,6 +15,8 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use self::tables::{create, describe, tags, update};
 use crate::call::{Call, Response};
 use crate::error::{Error, Result, ensure, invalid, outcome};
+use crate::limits::{DEFINITION_EXPANSION, ITEM_EXPANSION};
+use crate::memory::parsed_bytes;
 use crate::parsing::parse;
 
 type Function = for<'a> fn(&'a Call<'a>, &'a [u8]) -> BoxFuture<'a, Result<Response>>;
@@ -60,6 +62,12 @@ impl Handler {
     pub(crate) async fn run<'a>(self, call: &'a Call<'a>, json: &'a [u8]) -> Result<Vec<u8>> {
         self.check_size(json.len())
             .inspect_err(|it| call.trail.end(it.reason))?;
+        let expansion = match self.content {
+            Content::ManyItems | Content::OneItem => ITEM_EXPANSION,
+            Content::NoItems => DEFINITION_EXPANSION,
+        };
+        let charged = call.memory.wait_for(parsed_bytes(json, expansion)).await;
+        charged.inspect_err(|it| call.trail.end(it.reason))?;
         let response = (self.function)(call, json).await;
         call.trail.end(outcome(&response));
         Ok(response?.finish())

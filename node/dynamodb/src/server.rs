@@ -191,9 +191,9 @@ impl Service {
             .await?;
         let mut call = Call::begin(self, client, target, signature.region)?;
         // The signature covers the bytes that were sent, and the operation's size limit also applies after decompression.
-        let decoded =
-            encoding::decode(&head.headers, body).inspect_err(|it| call.trail.end(it.reason))?;
-        let json: &[u8] = &decoded.json;
+        let decoded = encoding::decode(&head.headers, body, &call.memory).await;
+        let decoded = decoded.inspect_err(|it| call.trail.end(it.reason))?;
+        let json: &[u8] = &decoded;
         call.attempt = attempt.unwrap_or(Attempt::ONLY);
         call.id = attempt
             .filter(|_| self.node.writes_format_5())

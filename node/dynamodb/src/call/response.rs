@@ -2,8 +2,6 @@
 
 use serde::Serialize;
 
-use crate::limits::RESPONSE_BYTES_MAX;
-
 pub(crate) struct Response(Vec<u8>);
 
 impl Default for Response {
@@ -66,9 +64,9 @@ impl Response {
         self.0.extend_from_slice(json);
     }
 
-    /// Whether a batch or a page must end, and leave its remaining items to the next request.
-    pub(crate) fn is_full(&self) -> bool {
-        self.0.len() >= RESPONSE_BYTES_MAX
+    /// The size of the JSON so far.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.len()
     }
 
     pub(crate) fn finish(mut self) -> Vec<u8> {
@@ -108,13 +106,5 @@ mod tests {
             String::from_utf8(response.with_json("d", b"[]").finish()).unwrap(),
             r#"{"a":"[","b":{"empty":[],"c:\"":[1,{}]},"d":[]}"#
         );
-    }
-
-    #[test]
-    fn response_is_full_at_its_limit() {
-        let mut response = Response(vec![b'['; RESPONSE_BYTES_MAX - 1]);
-        assert!(!response.is_full());
-        response.push(&1);
-        assert!(response.is_full());
     }
 }

@@ -89,6 +89,10 @@ pub(super) fn check_distinct<'a>(
     Ok(())
 }
 
+fn is_overloaded<T>(result: &Result<T>) -> bool {
+    result.as_ref().is_err_and(Error::is_overloaded)
+}
+
 /// Fails with a permanent error of any item, or with the most doubtful error if all items have failed.
 fn check_progress<T>(results: &[Result<T>]) -> Result<()> {
     let errors = || results.iter().filter_map(|it| it.as_ref().err());
@@ -156,9 +160,18 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<Deferred<GetRequest>>) -> 
     check_distinct(rows.iter().map(|it| &it.1), DUPLICATES)?;
     let reads: Vec<_> = rows
         .iter()
-        .map(|(table, address, is_consistent)| get::read(call, table, address, *is_consistent))
+        .map(|(table, address, is_consistent)| {
+            get::read(call, table, address, *is_consistent, false)
+        })
         .collect();
-    let results = join_all(reads).await;
+    let mut results = join_all(reads).await;
+    // Every response must make progress, so one item waits for memory if none has fit.
+    if results.iter().all(Result::is_err)
+        && let Some(index) = results.iter().position(is_overloaded)
+    {
+        let (table, address, is_consistent) = &rows[index];
+        results[index] = get::read(call, table, address, *is_consistent, true).await;
+    }
     check_progress(&results)?;
     let (mut response, mut unprocessed) = (Response::default(), Response::default());
     let (mut read, mut bytes) = (rows.iter().zip(results), 0);
@@ -171,7 +184,7 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<Deferred<GetRequest>>) -> 
         {
             let selected = result
                 .ok()
-                .filter(|_| bytes <= BATCH_GET_BYTES_MAX && !response.is_full())
+                .filter(|_| bytes <= BATCH_GET_BYTES_MAX)
                 .map(|it| get::select(it.as_ref(), projection.as_ref()))
                 .transpose()
                 .map_err(|_| table.invalid_row(&address.key, &address.sort))?;

@@ -182,7 +182,7 @@ impl<'a> Source<'a> {
         page.response.push(&item);
     }
 
-    /// Reads until the limit, the size of a page, the end, or half of the time limit.
+    /// Reads until the limit, the size of a page, the end, half of the time limit, or the limit of the memory budget.
     async fn read(
         self,
         call: &Call<'_>,
@@ -190,7 +190,7 @@ impl<'a> Source<'a> {
         query: &Body,
         mut page: Page,
     ) -> Result<Page> {
-        let (mut token, mut size) = (Bytes::new(), 0);
+        let (mut token, mut size, mut charged) = (Bytes::new(), 0, page.response.bytes());
         loop {
             // The pages grow, because the scan of an index can skip any number of items.
             size = (options.limit - page.scanned)
@@ -204,16 +204,17 @@ impl<'a> Source<'a> {
                     size as u32,
                     call.read_options(options.is_consistent),
                 )
-                .await?;
+                .await;
+            let native = match native {
+                Err(error) if error.is_overloaded() && page.last_key.is_some() => return Ok(page),
+                other => other?,
+            };
             call.note(&native.header);
             for row in &native.rows {
                 let item = self.table.item_in(&row.key, &row.sort, value_of(row))?;
                 page.last_key = Some(self.position_of(&item));
                 self.add(&mut page, options, item);
-                if page.scanned == options.limit
-                    || page.bytes >= PAGE_BYTES_MAX
-                    || page.response.is_full()
-                {
+                if page.scanned == options.limit || page.bytes >= PAGE_BYTES_MAX {
                     return Ok(page);
                 }
             }
@@ -224,9 +225,13 @@ impl<'a> Source<'a> {
                     ..page
                 });
             }
-            if page.last_key.is_some() && call.native.time_left() < REQUEST_WITHIN / 2 {
+            let added = page.response.bytes() - charged;
+            if page.last_key.is_some()
+                && (call.native.time_left() < REQUEST_WITHIN / 2 || !call.memory.try_add(added))
+            {
                 return Ok(page);
             }
+            charged += added;
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hansa_consistency::unstable::transaction::Verdict;
+use hansa_consistency::unstable::transaction::{Observed, Verdict};
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::Admitted;
 use hansa_proto::v1::Level;
@@ -17,7 +17,7 @@ use crate::call::{Call, Response};
 use crate::constraints::Constraints;
 use crate::digest::ListHash;
 use crate::error::{Error, Result, invalid, outcome};
-use crate::limits::TRANSACTION_ITEMS_MAX;
+use crate::limits::{READ_COPIES, TRANSACTION_ITEMS_MAX};
 use crate::native::Access;
 use crate::parsing::{Deferred, List};
 use crate::table::Table;
@@ -121,7 +121,12 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -
         .native
         .transact(rows, 0, |values| Verdict::Commit(vec![None; values.len()]))
         .await;
-    let (values, header) = end_all(admitted, read.map_err(|it| error_of(it, &tables)))?;
+    let read = read.map_err(|it| error_of(it, &tables)).and_then(|read| {
+        call.memory
+            .require(READ_COPIES * Observed::total_bytes(&read.0))?;
+        Ok(read)
+    });
+    let (values, header) = end_all(admitted, read)?;
     call.note(&header);
     consumed.transactional = Some("ReadCapacityUnits");
     let (mut response, mut bytes) = (Response::default(), 0);

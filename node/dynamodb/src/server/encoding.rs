@@ -1,41 +1,34 @@
 //! Compressed request bodies.
 
 use std::borrow::Cow;
-use std::io::Read as _;
+use std::io::{self, Read as _, Write};
 
 use flate2::bufread::MultiGzDecoder;
 use hansa_node::unstable::endpoint::Rejection;
 use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::task::block_in_place;
 
 use super::error_of;
 use crate::error::{Error, Result, SERIALIZATION, ensure, invalid};
-use crate::limits::{DECOMPRESSED_BODIES_BYTES_MAX, DECOMPRESSED_BODY_BYTES_MAX};
-
-/// The bytes that are decompressed between two checks of the limits.
-const STEP_BYTES: u64 = 64 << 10;
-
-/// One permit for each decompressed byte of the requests in progress. The HTTP server counts only the bytes that were sent.
-static MEMORY: Semaphore = Semaphore::const_new(DECOMPRESSED_BODIES_BYTES_MAX);
-
-/// The JSON of a request.
-pub(super) struct Decoded<'a> {
-    pub(super) json: Cow<'a, [u8]>,
-    _memory: Vec<SemaphorePermit<'a>>,
-}
+use crate::limits::DECOMPRESSED_BODY_BYTES_MAX;
+use crate::memory::Memory;
 
 /// Reverses the header `Content-Encoding`. Authenticate the request first, because a small body can cause much work.
-pub(super) fn decode<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<Decoded<'a>> {
-    if is_gzip(headers)? {
-        return tokio::task::block_in_place(|| {
-            decompress(body, DECOMPRESSED_BODY_BYTES_MAX, &MEMORY)
-        });
+pub(super) async fn decode<'a>(
+    headers: &HeaderMap,
+    body: &'a [u8],
+    memory: &Memory,
+) -> Result<Cow<'a, [u8]>> {
+    if !is_gzip(headers)? {
+        return Ok(Cow::Borrowed(body));
     }
-    Ok(Decoded {
-        json: Cow::Borrowed(body),
-        _memory: Vec::new(),
-    })
+    // The first pass only measures the JSON, so that the request holds none of it while it waits for memory.
+    let bytes = block_in_place(|| decompress(body, DECOMPRESSED_BODY_BYTES_MAX, &mut io::sink()))?;
+    memory.wait_for(bytes).await?;
+    let mut json = Vec::with_capacity(bytes);
+    block_in_place(|| decompress(body, bytes, &mut json))?;
+    Ok(Cow::Owned(json))
 }
 
 fn is_gzip(headers: &HeaderMap) -> Result<bool> {
@@ -55,28 +48,19 @@ fn is_gzip(headers: &HeaderMap) -> Result<bool> {
     }
 }
 
-fn decompress<'a>(body: &[u8], limit: usize, memory: &'a Semaphore) -> Result<Decoded<'a>> {
-    let (mut decoder, mut json, mut held) = (MultiGzDecoder::new(body), Vec::new(), Vec::new());
-    loop {
-        let step = decoder.by_ref().take(STEP_BYTES).read_to_end(&mut json);
-        let added = step.map_err(|error| {
-            Error::new(
-                SERIALIZATION,
-                format!(
-                    "The request body is not valid gzip ({error}), and was not processed; compress it, or remove the header Content-Encoding"
-                ),
-            )
-        })?;
-        if added == 0 {
-            return Ok(Decoded {
-                json: Cow::Owned(json),
-                _memory: held,
-            });
-        }
-        ensure!(json.len() <= limit, error_of(Rejection::TooLarge(limit)));
-        let permit = memory.try_acquire_many(added as u32);
-        held.push(permit.map_err(|_| error_of(Rejection::Overloaded))?);
-    }
+/// Returns the number of bytes that it has written to `json`.
+fn decompress(body: &[u8], limit: usize, json: &mut impl Write) -> Result<usize> {
+    let mut decoder = MultiGzDecoder::new(body).take(limit as u64 + 1);
+    let bytes = io::copy(&mut decoder, json).map_err(|error| {
+        Error::new(
+            SERIALIZATION,
+            format!(
+                "The request body is not valid gzip ({error}), and was not processed; compress it, or remove the header Content-Encoding"
+            ),
+        )
+    })? as usize;
+    ensure!(bytes <= limit, error_of(Rejection::TooLarge(limit)));
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -87,12 +71,11 @@ mod tests {
     use flate2::write::GzEncoder;
     use http::header::CONTENT_ENCODING;
     use http::{HeaderMap, HeaderValue};
-    use tokio::sync::Semaphore;
 
-    use super::{Decoded, STEP_BYTES, decode, decompress};
+    use super::{decompress, is_gzip};
     use crate::error::{Result, SERIALIZATION, VALIDATION};
 
-    const LIMIT: usize = STEP_BYTES as usize + 10;
+    const LIMIT: usize = 100_000;
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
@@ -105,11 +88,12 @@ mod tests {
         for coding in codings {
             headers.append(CONTENT_ENCODING, HeaderValue::from_static(coding));
         }
-        decode(&headers, body).map(|it| it.json.to_vec())
-    }
-
-    fn error_kind(result: Result<Decoded<'_>>) -> Option<&'static str> {
-        result.err().map(|it| it.kind)
+        if !is_gzip(&headers)? {
+            return Ok(body.to_vec());
+        }
+        let mut json = Vec::new();
+        assert_eq!(decompress(body, LIMIT, &mut json)?, json.len());
+        Ok(json)
     }
 
     #[test]
@@ -141,14 +125,9 @@ mod tests {
     }
 
     #[test]
-    fn decompressed_size_is_limited_for_one_body_and_for_all() {
-        let memory = Semaphore::new(LIMIT + 1);
-        let spaces = |bytes: usize| decompress(&gzip(&b" ".repeat(bytes)), LIMIT, &memory);
-        assert_eq!(error_kind(spaces(LIMIT + 1)), Some("RequestEntityTooLarge"));
-        let largest = spaces(LIMIT).unwrap();
-        assert_eq!(largest.json.len(), LIMIT);
-        assert_eq!(error_kind(spaces(2)), Some("ThrottlingException"));
-        drop(largest);
-        assert_eq!(memory.available_permits(), LIMIT + 1);
+    fn decompressed_size_is_limited() {
+        let spaces = |bytes: usize| decoded(&["gzip"], &gzip(&b" ".repeat(bytes)));
+        assert_eq!(spaces(LIMIT).unwrap().len(), LIMIT);
+        assert_eq!(spaces(LIMIT + 1).unwrap_err().kind, "RequestEntityTooLarge");
     }
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::earlier::{SWAPS_MAX, request_id};
 use super::{Images, Mutation};
 use crate::error::Result;
-use crate::native::{Native, Swap, at};
+use crate::native::{Native, Swap, at, charge_write};
 
 /// The operations for a native write of a mutation. `swap` counts from 0.
 fn identified(native: &Native, mutation: &Mutation, swap: u32) -> Native {
@@ -41,7 +42,7 @@ pub(super) async fn commit_by_swap(
     if !is_alone() {
         return Ok(None);
     }
-    let (address, mut swaps) = (&mutation.address, 0);
+    let (address, mut swaps, mut charged) = (&mutation.address, 0, 0);
     // The version from the latest strong operation of this call.
     let mut confirmed = None;
     loop {
@@ -50,6 +51,8 @@ pub(super) async fn commit_by_swap(
             Some(version) => version,
             None => native.get(address, at(Level::Eventual)).await?,
         };
+        let bytes = version.value.as_ref().map_or(0, Bytes::len);
+        charge_write(native.memory.as_deref(), &mut charged, bytes)?;
         let applied = mutation.apply(version.value.as_ref());
         confirmed = match applied {
             Ok((_, Some(_))) if swaps == SWAPS_MAX || !is_alone() => return Ok(None),

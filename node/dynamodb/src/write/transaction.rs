@@ -270,7 +270,7 @@ impl Transaction {
     async fn replayed(&self, native: &Native) -> Outcome {
         let mut images = Vec::new();
         for Step { table, address, .. } in &self.steps {
-            let read = native.get(address, at(Level::Eventual)).await;
+            let read = native.try_get(address, at(Level::Eventual)).await;
             let value = read.ok().and_then(|it| it.value);
             let item = value.filter(|it| table.item_in(&address.key, &address.sort, it).is_ok());
             images.push(Images::replayed(item.unwrap_or_default()));

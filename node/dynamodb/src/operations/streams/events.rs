@@ -45,6 +45,8 @@ pub(super) struct Events<'a> {
     limit: usize,
     count: usize,
     bytes: usize,
+    /// Whether the last record did not fit into the memory budget. The response has that record, and ends with it.
+    is_out_of_memory: bool,
     /// Has the open list `Records`.
     response: Response,
 }
@@ -59,13 +61,14 @@ impl<'a> Events<'a> {
             limit,
             count: 0,
             bytes: 0,
+            is_out_of_memory: false,
             response,
         }
     }
 
     /// The number of records that still fit, unless they are large.
     pub(super) fn room(&self) -> usize {
-        match self.bytes < PAGE_BYTES_MAX && !self.response.is_full() {
+        match self.bytes < PAGE_BYTES_MAX && !self.is_out_of_memory {
             true => self.limit - self.count,
             false => 0,
         }
@@ -98,7 +101,7 @@ impl<'a> Events<'a> {
             let parsed = item::parse::<Item>(image.get().as_bytes());
             size_bytes += size_of(&parsed.map_err(|it| Error::internal(it.message))?);
         }
-        let dates = self.call.service.node.dates();
+        let (dates, before) = (self.call.service.node.dates(), self.response.bytes());
         self.response.push(&Event {
             event_id: format!("{event_id:032x}"),
             event_name: &record.event,
@@ -118,6 +121,7 @@ impl<'a> Events<'a> {
                 stream_view_type: view,
             },
         });
+        self.is_out_of_memory |= !self.call.memory.try_add(self.response.bytes() - before);
         self.count += 1;
         self.bytes += size_bytes;
         Ok(())

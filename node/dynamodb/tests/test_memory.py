@@ -1,0 +1,58 @@
+"""Requests that need more than the node's memory budget has."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import eventually
+from support import item, read, values
+
+LARGE = "x" * 390_000
+
+
+def put_items(client, table, key, count, text):
+    keys = [key | item(r=it) for it in range(count)]
+    for it in keys:
+        client.put_item(TableName=table, Item=it | item(v=text))
+    return keys
+
+
+def test_batch_of_ordinary_items_needs_one_request(eu, other_table, key):
+    keys = put_items(eu, other_table, key, 100, "x" * 4000)
+    reply = eu.batch_get_item(RequestItems={other_table: {"Keys": keys, "ConsistentRead": True}})
+    assert (len(reply["Responses"][other_table]), reply["UnprocessedKeys"]) == (100, {})
+
+
+def test_batch_beyond_the_budget_returns_items_in_every_response(eu, other_table, key):
+    requests = {other_table: {"Keys": put_items(eu, other_table, key, 40, LARGE), "ConsistentRead": True}}
+    pages = []
+    while requests:
+        reply = eu.batch_get_item(RequestItems=requests)
+        pages.append([int(it["r"]["N"]) for it in reply["Responses"][other_table]])
+        assert pages[-1]
+        requests = reply["UnprocessedKeys"]
+    # The items are within DynamoDB's limit of 16 MiB, so only the budget can split the batch.
+    assert len(pages) > 1
+    assert sorted(it for page in pages for it in page) == list(range(40))
+
+
+def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key):
+    keys = put_items(eu, other_table, key, 32, LARGE)
+
+    def add(it):
+        eu.update_item(TableName=other_table, Key=it, UpdateExpression="ADD n :n", **values(n=1))
+
+    with ThreadPoolExecutor(len(keys)) as pool:
+        list(pool.map(add, keys))
+    assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": "1"}] * len(keys)
+
+
+def test_request_beyond_the_largest_charge_succeeds_on_an_idle_node(eu, other_table, key):
+    items = [key | item(r=it, v=LARGE) for it in range(25)]
+    requests = {other_table: [{"PutRequest": {"Item": it}} for it in items]}
+
+    def send():
+        nonlocal requests
+        requests = eu.batch_write_item(RequestItems=requests)["UnprocessedItems"]
+        return not requests
+
+    eventually(send, "the batch")
+    assert read(eu, other_table, key | item(r=24)) == items[24]
