@@ -123,7 +123,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 // --- the memory budget for requests and replies in flight (`driver/budget.rs`)
 
 /// The bytes that callers share in each of the budget's two parts. The whole budget must fit into the node's target of the cache plus
-/// 256 MiB, together with up to 160 MiB of write buffers.
+/// 256 MiB, together with up to 48 MiB of write buffers and the other items in `docs/operate/sizing.md`.
 pub(crate) const BUDGET_PART_BYTES: usize = 32 << 20;
 
 /// The further bytes in each part that only small charges can use, so that large requests cannot keep small ones out.

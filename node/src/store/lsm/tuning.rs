@@ -34,8 +34,8 @@ const BUFFER_BYTES_MAX: u64 = 60 * MIB;
 const BUFFERS_IN_MEMORY: u64 = 4;
 
 /// The write buffers may take this many bytes before their memory is subtracted from the `cache` setting. This allowance is part of the 256
-/// MiB that a node may use in addition to its cache.
-const BUFFER_MEMORY_UNCHARGED: u64 = 160 * MIB;
+/// MiB that a node may use in addition to its cache. It covers the smallest buffers, which can take more than a small cache has.
+const BUFFER_MEMORY_UNCHARGED: u64 = BUFFERS_IN_MEMORY * BUFFER_BYTES_MIN;
 
 /// [`block_capacity`] subtracts allocation overhead only from the block cache's memory above this many bytes.
 const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;

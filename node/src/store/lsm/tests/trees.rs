@@ -67,10 +67,15 @@ fn tuning_subtracts_large_write_buffers_and_allocation_overhead_from_the_block_c
     };
     assert_eq!(sizes(4, None), (4, 12));
     assert_eq!(sizes(16, None), (16, 12));
-    assert_eq!(sizes(128, None), (100, 32));
-    assert_eq!(sizes(256, None), (136, 60));
-    assert_eq!(sizes(8192, None), (6088, 60));
+    assert_eq!(sizes(128, None), (40, 32));
+    assert_eq!(sizes(256, None), (52, 60));
+    assert_eq!(sizes(512, None), (244, 60));
+    assert_eq!(sizes(8192, None), (6004, 60));
     assert_eq!(sizes(8192, Some(512)), (6148, 12), "a small disk");
+    for cache in 4..1024 {
+        let (blocks, buffers) = sizes(cache, None);
+        assert!(blocks + 4 * buffers <= cache + 48, "{cache} MiB");
+    }
 }
 
 #[test]
