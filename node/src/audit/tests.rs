@@ -172,7 +172,7 @@ fn invented_table_names_do_not_displace_existing_tables() {
         NodeId(0),
         Arc::new(Metrics::new(names(), NodeId(0))),
     );
-    let delete = |table: &str, exists| {
+    let delete = |table: &str, exists: bool| {
         audit.count(Call {
             who: "shop".into(),
             purpose: None,

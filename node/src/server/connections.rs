@@ -516,7 +516,7 @@ mod tests {
         assert!(bounded.take_place().is_none());
 
         let expiry = reserved.counted.expiry.as_mut().unwrap();
-        expiry.as_mut().reset(tokio::time::Instant::now());
+        expiry.as_mut().reset(Instant::now());
         let error = reserved.read_u8().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
         drop((reserved, ordinary));
