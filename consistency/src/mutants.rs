@@ -1167,6 +1167,8 @@ rules! {
     FullDiskFailsWaitingWrite: Script("a_session_write_waits_again_after_a_full_replica_rejects_it");
     /// A node forwards a write to a region that needs a full replica for its majority.
     FullDiskCountsForMajority: Script("a_write_is_not_forwarded_to_a_region_that_needs_a_full_replica");
+    /// A node rejects a write because of a full disk in its own region, although another region can commit it.
+    FullDiskStaysInRegion: Script("a_write_leaves_a_region_whose_only_replica_is_full");
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
     /// Cluster time adopts a jump of a majority's wall clocks at once.

@@ -4,7 +4,7 @@
 //! and that peer then serves the write itself or tries its next replica. Each replica is tried once.
 //!
 //! All forwarding nodes follow the same rules. A full replica may soon drop the entries of its peers, so a region's other replicas must be a
-//! majority without it. A full disk in the client's own region does not send the write to another region.
+//! majority without it. Otherwise the write goes to the nearest region that can commit it, as it does when the replica is down.
 
 use std::time::Duration;
 
@@ -162,8 +162,7 @@ impl Replica {
             true => self.intact_servers(now, request, shard),
             false => self.servers_without(now, request, shard, &full),
         };
-        // A write that has already left this region for another reason may go to any region.
-        let stays_near = full.iter().all(|it| self.is_near(*it));
+        let stays_near = self.rules.broken(Mutant::FullDiskStaysInRegion);
         servers.retain(|it| !full.contains(it) && (!stays_near || self.is_near(*it)));
         let distance = |it: &NodeId| (!self.is_near(*it), self.serves_others(now, *it));
         servers.into_iter().min_by_key(distance)

@@ -20,7 +20,7 @@ pub(super) fn play(driver: &mut Driver<'_>) -> Checked {
 
     set_full(driver, nodes, true);
     for node in nodes {
-        // A replica that has lost contact with its neighbors may rightly forward the put to another region.
+        // The replica may rightly forward the put to another region.
         if driver.try_put(*node)? == Some(region) {
             return Err(format!(
                 "D5: region {} acknowledges a put through node {}, although all its disks are full",
