@@ -1169,6 +1169,12 @@ rules! {
     FullDiskCountsForMajority: Script("a_write_is_not_forwarded_to_a_region_that_needs_a_full_replica");
     /// A node rejects a write because of a full disk in its own region, although another region can commit it.
     FullDiskStaysInRegion: Script("a_write_leaves_a_region_whose_only_replica_is_full");
+    /// A replica without a majority in its region accepts the writes that its peers forward.
+    MinorityAcceptsForwards: Script("a_forwarded_request_passes_a_replica_that_is_cut_off");
+    /// A node does not try another replica after a replica that is cut off has rejected a forwarded request.
+    CutOffReplicaEndsRequest: Script("a_forwarded_request_passes_a_replica_that_is_cut_off");
+    /// A replica that cannot meet a staleness bound rejects the read, although its neighbor can meet it.
+    StaleReadNotForwarded: Script("a_bounded_read_is_forwarded_from_a_replica_that_is_cut_off");
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
     /// Cluster time adopts a jump of a majority's wall clocks at once.

@@ -74,6 +74,8 @@ pub(crate) struct Job {
     pub(crate) may_forward: bool,
     /// The peers that have rejected the forwarded request because their disks are full.
     pub(crate) full_replicas: Vec<NodeId>,
+    /// The peers that have rejected the forwarded request because they cannot reach the nodes that it needs.
+    pub(crate) cut_off_replicas: Vec<NodeId>,
     /// The local log entry that must be durable before the reply is sent.
     pub(crate) entry: Option<Dot>,
     /// The time at which the request is forwarded if it has not been served here.
@@ -129,6 +131,7 @@ impl Replica {
             round_trips: 0,
             may_forward,
             full_replicas: Vec::new(),
+            cut_off_replicas: Vec::new(),
             entry: None,
             forward_at: None,
             priority: None,

@@ -65,6 +65,7 @@
 //!
 //! 1. `waiting.rs`: the coverage check, waiting and forwarding. `waiters.rs` queues the waiting requests.
 //!    `failover.rs` forwards the requests that this region cannot commit, and `full_disk.rs` the writes that this node has no space for.
+//!    `cut_off.rs` moves a request past a replica that cannot reach the nodes that the request needs.
 //! 2. `heartbeat.rs`: sending and receiving heartbeats, and storing closed timestamps.
 //! 3. `vouching.rs`: the closed timestamp of an unresponsive writer. `relaying.rs` gets it for a writer that only some replicas reach.
 //!    `freshness.rs` bounds the staleness of such a writer.
@@ -77,6 +78,7 @@
 //! 9. `precision.rs`: the nodes that a token names. `weak.rs`: strong requests that need not wait for their token.
 
 mod by_node;
+mod cut_off;
 mod failover;
 mod freshness;
 mod full_disk;

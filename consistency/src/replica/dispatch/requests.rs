@@ -96,6 +96,10 @@ impl Replica {
             self.forward_past_full_disk(turn, id, refusal);
             return;
         }
+        if let Some(refusal) = self.cut_off_refusal(turn.now.monotonic, job) {
+            self.finish(turn, id, Err(refusal));
+            return;
+        }
         match job.request.level {
             Level::Strong => self.serve_strong(turn, id),
             Level::Eventual | Level::Session if !self.covers_for(turn.now.monotonic, id, shard) => {

@@ -79,7 +79,9 @@ impl Replica {
             return None;
         }
         let servers = self.servers_without(now, &job.request, shard, &job.full_replicas);
-        let distant = servers.into_iter().filter(|it| !self.is_near(*it));
+        let distant = servers
+            .into_iter()
+            .filter(|it| !self.is_near(*it) && !job.cut_off_replicas.contains(it));
         distant.min_by_key(|it| self.serves_others(now, *it))
     }
 
@@ -100,7 +102,7 @@ impl Replica {
 
     /// Whether the link to a replica in this region has only just broken. A write then waits for it, so that the client's next local read
     /// still finds the write.
-    fn may_reconnect(&self, now: Duration, shard: ShardId) -> bool {
+    pub(super) fn may_reconnect(&self, now: Duration, shard: ShardId) -> bool {
         let neighbours = self.neighbours(shard);
         let mut peers = neighbours.iter().filter_map(|it| self.peers.get(it));
         peers.any(|it| !it.up && !it.is_gone(now))

@@ -164,6 +164,7 @@ impl Replica {
         };
         let stays_near = self.rules.broken(Mutant::FullDiskStaysInRegion);
         servers.retain(|it| !full.contains(it) && (!stays_near || self.is_near(*it)));
+        servers.retain(|it| !job.cut_off_replicas.contains(it));
         let distance = |it: &NodeId| (!self.is_near(*it), self.serves_others(now, *it));
         servers.into_iter().min_by_key(distance)
     }

@@ -29,6 +29,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, context_of, unknown};
+use crate::replica::sessions::cut_off::is_weak_write;
 use crate::replica::sessions::failover::needs_intact_region;
 use crate::replica::sessions::full_disk::holder_is_full;
 use crate::replica::sessions::losses::session_lost;
@@ -220,7 +221,7 @@ impl Replica {
         })
     }
 
-    /// Fails the waiting reads whose staleness bound cannot be met.
+    /// Forwards or fails the waiting reads whose staleness bound cannot be met here.
     pub(crate) fn refuse_stale(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
         let waiting = self.sessions.waiting.jobs();
@@ -228,7 +229,7 @@ impl Replica {
             waiting.filter_map(|(shard, id)| Some((id, self.stays_stale(now, id, shard)?)));
         let refused: Vec<(JobId, Refusal)> = refused.collect();
         for (id, refusal) in refused {
-            self.finish(turn, id, Err(refusal));
+            self.forward_stale_read(turn, id, refusal);
         }
     }
 
@@ -286,7 +287,7 @@ impl Replica {
     pub(crate) fn wait_for_session(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
         let now = turn.now.monotonic;
         if let Some(refusal) = self.stays_stale(now, id, shard) {
-            return self.finish(turn, id, Err(refusal));
+            return self.forward_stale_read(turn, id, refusal);
         }
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
@@ -475,6 +476,7 @@ impl Replica {
         let newest = missing.iter().max_by_key(|(_, hlc)| *hlc);
         let (now, full) = (turn.now.monotonic, &job.full_replicas);
         let target = newest.and_then(|(region, _)| self.nearest_in(now, *region, shard, full));
+        let target = target.filter(|it| !job.cut_off_replicas.contains(it));
         // If there is no node to forward to, the request keeps waiting here until its deadline.
         if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
             turn.note(Note::SessionForwarded);
@@ -504,6 +506,7 @@ impl Replica {
                 );
                 nodes.iter().map(move |n| (rank, *n))
             })
+            .filter(|(_, node)| !job.cut_off_replicas.contains(node))
             .filter_map(|(rank, node)| {
                 let round_trip = self.serves_others(now, node)?;
                 Some((rank, round_trip, node))
@@ -516,6 +519,9 @@ impl Replica {
             }
             Some(_) if !self.peers_understand(&job.request.command) => NOT_UPGRADED,
             Some((_, _, node)) => return self.forward(turn, id, node),
+            None if !job.cut_off_replicas.is_empty() && is_weak_write(&job.request) => {
+                return self.wait_for_other_replica(turn, id);
+            }
             None if job.request.level == Level::Strong && self.is_regional(shard) => NOT_IN_REGION,
             None if placement.readers().contains(self.me.node) => READ_ONLY,
             None => {
@@ -683,6 +689,11 @@ impl Replica {
         self.forget_elsewhere(id, &result);
         if let Some(refusal) = self.note_full_disk(id, from, &result) {
             return self.resume_after_full_disk(turn, id, refusal);
+        }
+        if let Err(refusal) = &result
+            && self.forward_past_cut_off(turn, id, from, refusal)
+        {
+            return;
         }
         let is_not_there = |it: &Refusal| it.reason == Reason::NotHere;
         if self.note_shutdown(from, &result)
