@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | The empty name, `hansa.v1.Kv` | The node's replica is running and can serve reads. |
 //! | `hansa.v1.Kv/eventual` | In addition, the replica is not fetching lost data. |
-//! | `hansa.v1.Kv/session` | In addition, the node accepts writes: its data, clock and disk are healthy. |
+//! | `hansa.v1.Kv/session` | In addition, the node accepts writes: its data, clock and disk are healthy, and it reaches a peer if its region has several replicas. |
 //! | `hansa.v1.Kv/regional` | In addition, its region stores a regional keyspace, and the node votes and reaches a quorum in those shards. |
 //! | `hansa.v1.Kv/strong` | In addition to `session`, the node votes and reaches a quorum of every shard that it holds. |
 //!

@@ -53,6 +53,32 @@ async fn a_node_without_its_peers_does_not_serve_level_strong() {
 }
 
 #[tokio::test]
+async fn health_omits_session_without_peers_only_if_writes_need_a_peer() {
+    for (replicas, serves_session) in [(1, true), (2, false)] {
+        let topology = format!(
+            r#"
+cluster_id = "pair"
+epoch = 1
+[[regions]]
+name = "here"
+nodes = [
+  {{ name = "only", peer_address = "127.0.0.1:1", client_address = "127.0.0.1:2" }},
+  {{ name = "other", peer_address = "127.0.0.1:3", client_address = "127.0.0.1:4" }},
+]
+[[keyspaces]]
+name = "profiles"
+type = "register"
+replicas = {replicas}
+"#
+        );
+        let node = run(&topology).await;
+        let levels = node.edge.level_names().unwrap();
+        assert!(levels.contains(&"eventual"), "{levels:?}");
+        assert_eq!(levels.contains(&"session"), serves_session, "{levels:?}");
+    }
+}
+
+#[tokio::test]
 async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let node = run(crate::settings::TOPOLOGY_EXAMPLE).await;
     let mut driver = node.edge.driver.clone();

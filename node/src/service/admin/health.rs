@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use hansa_consistency::configuration::Stage;
+use hansa_consistency::key::ShardId;
 use hansa_consistency::replica::{Standing, Status};
 use hansa_consistency::request::Level;
 
@@ -11,6 +12,7 @@ use crate::driver::Condition;
 use crate::limits::{DISK_SILENT_MAX, STATUS_SILENT_MAX};
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
+use crate::settings::Names;
 
 /// The levels that can be served now, weakest first. A node that is still fetching lost data serves none. An unresponsive disk
 /// prevents writes, as a full disk does.
@@ -26,6 +28,17 @@ pub(crate) fn levels(status: &Status, disk: &Condition, answers: bool) -> Vec<Le
         }
     }
     levels
+}
+
+/// Whether the node reaches no peer, although a keyspace has several replicas in its region. The node can then neither commit nor forward
+/// the writes to that keyspace.
+fn is_cut_off_from_majority(status: &Status, names: &Names) -> bool {
+    let needs_peer = |keyspace| {
+        let replicas = names.topology().replicas(ShardId { keyspace, index: 0 });
+        replicas.get(&status.region).is_some_and(|it| it.len() > 1)
+    };
+    !status.peers.iter().any(|it| it.reachable)
+        && names.named_keyspaces().any(|(id, _)| needs_peer(id))
 }
 
 /// The name of the level that the core calls `strong` in a regional keyspace.
@@ -125,7 +138,11 @@ impl Edge {
             return Err(NotServing::Witness);
         }
         let (disk, answers) = (self.driver.condition(), self.disk_answers());
-        Ok(levels(&status, &disk, answers))
+        let mut levels = levels(&status, &disk, answers);
+        if is_cut_off_from_majority(&status, &self.names()) {
+            levels.retain(|it| *it == Level::Eventual);
+        }
+        Ok(levels)
     }
 
     /// The names of [`Self::levels`], and `regional` if this node's region offers that level and the node can serve it now.
