@@ -90,7 +90,7 @@ pub enum IdentityError {
         found: u32,
     },
     /// An I/O operation failed.
-    #[error("{what} {}: {source}", path.display())]
+    #[error("{what} {}: {source}{}", path.display(), advice(source))]
     Io {
         /// The operation that failed.
         what: &'static str,
@@ -99,6 +99,16 @@ pub enum IdentityError {
         /// The operating system's error.
         source: io::Error,
     },
+}
+
+/// The remedy for an I/O error, if one is known.
+fn advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "; a node must record each startup, so enlarge the disk or remove files outside the data directory, and start the node again"
+        }
+        _ => "",
+    }
 }
 
 /// A random, nonzero incarnation. The chance that it equals a given earlier one is one in four billion.
@@ -333,6 +343,15 @@ mod tests {
         }
         take(&mut identity, &[7, 8, 9]).unwrap();
         assert!(take(&mut identity, &[7, 8]).is_err());
+    }
+
+    #[test]
+    fn identity_error_advises_to_free_space_only_if_the_disk_is_full() {
+        let text = |kind: io::ErrorKind| {
+            io_error("writing", Path::new("identity"))(kind.into()).to_string()
+        };
+        assert!(text(io::ErrorKind::StorageFull).contains("enlarge the disk"));
+        assert!(!text(io::ErrorKind::PermissionDenied).contains("enlarge the disk"));
     }
 
     #[test]
