@@ -1,5 +1,7 @@
 //! Change streams. A stream is a series of calls, each passing the cursor from the previous reply.
 
+mod probe;
+
 use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,6 +14,7 @@ use hansa_proto::v1::pipe_request::Body;
 use tokio::time::Instant;
 use tokio_stream::{Stream, StreamExt};
 
+use self::probe::Prober;
 use crate::call::{Call, Effect};
 use crate::client::{Client, DEADLINE_MAX};
 use crate::error::{Error, ErrorKind};
@@ -92,6 +95,7 @@ impl Client {
             has_ended: false,
             has_empty_fields: false,
             last_page: None,
+            prober: Prober::new(),
         }
     }
 
@@ -149,6 +153,7 @@ pub struct Changes {
     has_empty_fields: bool,
     /// `None` until the first page after a start or a restart.
     last_page: Option<PageLimits>,
+    prober: Prober,
 }
 
 /// The limits under which a node produced a page.
@@ -304,15 +309,20 @@ impl Changes {
     }
 
     fn call(&self) -> PageFuture {
-        let wait = Duration::from_millis(self.request.wait_ms.into());
-        let body = Body::Changes(self.request.clone());
-        let call = Call::new(
+        let mut request = self.request.clone();
+        if self.prober.is_probing() {
+            request.wait_ms = 0;
+        }
+        let wait = Duration::from_millis(request.wait_ms.into());
+        let body = Body::Changes(request);
+        let mut call = Call::new(
             &self.client,
             "changes",
             Effect::Read,
             body,
             wire::changes::page,
         );
+        call.node = self.prober.node();
         let call = call.deadline((wait + self.client.deadline()).min(DEADLINE_MAX));
         let call = match self.has_empty_fields {
             true => call.rejected(wire::fields::empty_list()),
@@ -329,6 +339,9 @@ impl Changes {
 
     /// Updates the stream's state from the outcome of a call. Returns the item to yield, if any.
     fn take(&mut self, outcome: Result<ChangePage, Error>) -> Option<Result<ChangePage, Error>> {
+        if !self.prober.accepts(outcome.as_ref().ok()) {
+            return None;
+        }
         self.pauses = outcome.is_err();
         let has_gap = match &outcome {
             Ok(page) => {
@@ -357,6 +370,7 @@ impl Changes {
                 };
                 page.reset = std::mem::take(&mut self.is_reset);
                 (self.has_delivered, self.retries_until) = (true, None);
+                self.prober.delivered(&page, &self.client);
                 Ok(page)
             }
             Err(mut error) => {
@@ -410,6 +424,11 @@ impl Stream for Changes {
 
 #[cfg(test)]
 impl Changes {
+    /// Brings the next probe forward by this time.
+    pub(crate) fn skip_time(&mut self, time: Duration) {
+        self.prober.skip(time);
+    }
+
     /// Lets the wait for a restore run out.
     pub(crate) fn end_wait_for_restore(&mut self) {
         self.retries_until = self.retries_until.map(|_| Instant::now());

@@ -116,6 +116,8 @@ pub(crate) struct TestOptions {
     pub(crate) homes: Vec<hansa_proto::v1::Home>,
     /// Answers each request for changes with an empty page. The cursors count the pages.
     pub(crate) serves_changes: bool,
+    /// The nodes whose pages of changes show that they are behind.
+    pub(crate) behind: Vec<&'static str>,
     /// Reports a clock that is this many milliseconds ahead in handshakes.
     pub(crate) handshake_ahead_ms: u64,
     /// Replaces the cluster ID in handshakes.

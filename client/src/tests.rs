@@ -20,6 +20,7 @@ mod restores;
 mod retries;
 mod routing;
 mod sessions;
+mod stalled_streams;
 mod transact;
 mod transaction;
 

@@ -236,7 +236,10 @@ impl Service {
         if let Request::Changes(request) = body
             && lock(&self.shared.options).serves_changes
         {
-            return empty_page(request, header(0));
+            let is_behind = lock(&self.shared.options)
+                .behind
+                .contains(&self.node.as_str());
+            return empty_page(request, header(0), is_behind);
         }
         let nodes = &self.shared.nodes;
         let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
@@ -263,7 +266,13 @@ impl Service {
 }
 
 /// A page without changes, whose cursor is the request's cursor plus one.
-fn empty_page(request: &v1::ChangesRequest, header: v1::ReplyHeader) -> Reply {
+fn empty_page(request: &v1::ChangesRequest, mut header: v1::ReplyHeader, is_behind: bool) -> Reply {
+    let mut waits_for = Vec::new();
+    if is_behind && header.level() == v1::Level::Stable {
+        waits_for.push("peer".to_owned());
+    } else if is_behind {
+        header.receipt.get_or_insert_default().staleness_ms = Some(9000);
+    }
     let pages: u64 = match &request.from {
         Some(v1::changes_request::From::Cursor(cursor)) => cursor.parse().unwrap_or(0),
         _ => 0,
@@ -271,6 +280,7 @@ fn empty_page(request: &v1::ChangesRequest, header: v1::ReplyHeader) -> Reply {
     Reply::Changes(v1::ChangesReply {
         header: Some(header),
         cursor: (pages + 1).to_string(),
+        waits_for,
         ..v1::ChangesReply::default()
     })
 }

@@ -5,6 +5,7 @@ import { amend, HansaError, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { checkOptions } from "./options.js";
+import { Prober } from "./probe.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { Semaphore, withScope, type Scope } from "./scope.js";
 import type { Bytes, Change, ProjectionOptions, Receipt } from "./types.js";
@@ -97,6 +98,7 @@ export class Changes implements AsyncIterable<ChangePage> {
   readonly #restarts: boolean;
   readonly #signal: AbortSignal | undefined;
   readonly #onError: WatchOptions["onError"];
+  readonly #prober: Prober;
   readonly #turn = new Semaphore(1);
   #from: pb.ChangesRequest["from"];
   #waitMs = 0;
@@ -126,6 +128,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       orderByKey: options.orderByKey,
     };
     this.#level = wire.level(options.level ?? "eventual");
+    this.#prober = new Prober(router, this.#level);
     this.#fields = wire.fields(options.fields);
     this.#restarts = call === "watch";
     this.#signal = options.signal;
@@ -169,6 +172,7 @@ export class Changes implements AsyncIterable<ChangePage> {
       this.#hasFailed = false;
       try {
         const page = await this.#fetch(scope);
+        if (!this.#prober.accepts(page)) continue;
         // A copy must not mix values that were limited to different fields.
         const projection = JSON.stringify(page.receipt.projection ?? null);
         this.#projection ??= projection;
@@ -178,9 +182,11 @@ export class Changes implements AsyncIterable<ChangePage> {
           this.#hasRestarted = false;
           this.#retriesUntil = undefined;
           this.#hasDelivered = true;
+          this.#prober.delivered(page);
           return page;
         }
       } catch (error) {
+        if (!scope.ended && !this.#prober.accepts()) continue;
         this.#hasFailed = !scope.ended;
         if (!(this.#restarts && error instanceof HansaError)) throw error;
         const now = performance.now();
@@ -199,13 +205,15 @@ export class Changes implements AsyncIterable<ChangePage> {
   }
 
   async #fetch(parent: Scope): Promise<ChangePage> {
+    const waitMs = this.#prober.isProbing ? 0 : this.#waitMs;
     const { reply, receipt } = await execute(
       this.#router,
-      { case: "changes", value: { ...this.#filter, from: this.#from, waitMs: this.#waitMs } },
+      { case: "changes", value: { ...this.#filter, from: this.#from, waitMs } },
       {
         effect: "read",
         options: { level: this.#level, fields: this.#fields },
-        deadlineMs: Math.min(this.#waitMs + this.#router.deadlineMs, DEADLINE_MAX_MS),
+        deadlineMs: Math.min(waitMs + this.#router.deadlineMs, DEADLINE_MAX_MS),
+        node: this.#prober.node,
         parent,
       },
     );

@@ -9,6 +9,7 @@ from typing import Self
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
 from ._errors import HansaError, UnavailableError, naming
+from ._probe import Prober
 from ._tasks import Place, Turns, log, wait_for_event
 from ._types import ChangePage, Lost, Receipt, StreamLevel
 from .generated import kv_pb2 as pb
@@ -49,6 +50,7 @@ class AsyncChanges:
         self._pending: asyncio.Task[ChangePage] | None = None
         self._place: Place | None = None
         self._turns = Turns()
+        self._prober = Prober(level)
         self._last_receipt: Receipt | None = None
         self._call = "watch" if resets else "changes"
 
@@ -110,16 +112,19 @@ class AsyncChanges:
         return pending
 
     async def _next_page(self) -> ChangePage:
-        core, request = self._core, self._request
+        core, request, prober = self._core, self._request, self._prober
         while True:
             if self._has_failed:
                 await wait_for_event(core.runtime().shared.closed, PAUSE)
-            timeout = min(request.wait_ms / 1000 + core.timeout, TIMEOUT_MAX)
+            call = pb.PipeRequest(changes=request)
+            if prober.is_probing:
+                call.changes.wait_ms = 0
+            timeout = min(call.changes.wait_ms / 1000 + core.timeout, TIMEOUT_MAX)
             try:
-                reply, receipt = await core.read(
-                    pb.PipeRequest(changes=request), None, level=self._level, timeout=timeout
-                )
+                reply, receipt = await core.read(call, None, level=self._level, timeout=timeout, node=prober.node)
             except HansaError as error:
+                if prober.discards_error():
+                    continue
                 self._has_failed = True
                 waits = self._awaits_restore(error.reason)
                 if self._resets and error.reason == "CURSOR_TOO_OLD":
@@ -134,6 +139,8 @@ class AsyncChanges:
                 continue
             self._has_failed = False
             body = reply.changes
+            if not prober.accepts(body, receipt):
+                continue
             # A copy must not mix values that were limited to different fields.
             has_other_fields = (self._last_receipt or receipt).projection != receipt.projection
             self._last_receipt = receipt
@@ -154,6 +161,7 @@ class AsyncChanges:
             )
             request.cursor, request.wait_ms = body.cursor, 0 if body.more else WAIT_MS
             self._was_reset, self._has_delivered, self._lost_at = False, True, None
+            prober.delivered(body, receipt, core.router())
             return page
 
     def _awaits_restore(self, reason: str) -> bool:
