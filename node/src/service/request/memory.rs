@@ -22,7 +22,8 @@ use crate::wire;
 pub(super) struct ChargedRead {
     memory: Arc<RequestMemory>,
     needed_max: usize,
-    body: RequestBody,
+    /// Boxed, so that it does not enlarge the future of every request.
+    body: Box<RequestBody>,
     began: Instant,
 }
 
@@ -39,7 +40,7 @@ impl ChargedRead {
         Some(ChargedRead {
             memory,
             needed_max,
-            body: body.clone(),
+            body: Box::new(body.clone()),
             began: Instant::now(),
         })
     }
@@ -59,7 +60,7 @@ impl ChargedRead {
 
     /// Makes the request ask for a short page. Returns false if it has no page size, or its page is already short.
     fn shorten_page(&mut self) -> bool {
-        let rows = match &mut self.body {
+        let rows = match &mut *self.body {
             RequestBody::Scan(it) => &mut it.page_size,
             RequestBody::Members(it) => &mut it.page_size,
             RequestBody::QueryIndex(it) => &mut it.page_size,
@@ -96,7 +97,7 @@ impl Edge {
         needed: usize,
         within: TransportTimeout,
     ) -> Result<Reply, Failure> {
-        if let RequestBody::Changes(request) = &mut read.body {
+        if let RequestBody::Changes(request) = &mut *read.body {
             request.wait_ms = 0;
         }
         let deadline_ms = repeated::options(&mut read.body)
@@ -115,7 +116,7 @@ impl Edge {
             if !is_reserved && !read.shorten_page() {
                 return Err(self.out_of_memory());
             }
-            let (mut body, mut within) = (read.body.clone(), within);
+            let (mut body, mut within) = (RequestBody::clone(&read.body), within);
             // The default deadline must also count from the first attempt.
             within.get_or_insert(time);
             spend(
