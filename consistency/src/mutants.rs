@@ -1339,6 +1339,8 @@ rules! {
     DeadRunNotInToken: Stories("deleted_rows");
     /// A strong scan omits an eventual delete without absorbing it.
     StrongScanOmitsUnchosen: Stories("deleted_rows");
+    /// A restore does not change the ID by which edge sites know a keyspace.
+    RestoreKeepsKeyspaceId: Stories("repeated_restores");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

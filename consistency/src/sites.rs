@@ -47,7 +47,7 @@ pub use self::host::{
 };
 pub use self::kept::KeptPage;
 pub use self::keyspace::{
-    RestoreRecord, awaiting_restore, combined, is_unrestored_for, recorded_chain,
+    RestoreRecord, awaiting_restore, combined, id_after_restore, is_unrestored_for, recorded_chain,
 };
 pub use self::lineage::{Ack, Epoch, Lineage};
 pub use self::messages::{

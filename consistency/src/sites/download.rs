@@ -205,6 +205,10 @@ impl<H: DownloadHost> Downloader<H> {
             next.hub_keyspace_id = reply.hub_keyspace_id;
         }
         let is_new_keyspace = next.hub_keyspace_id != self.position.hub_keyspace_id;
+        // Another restore with the same cluster ID and keyspace number can accept the cursor.
+        if is_new_keyspace && !is_first && self.position.hub_keyspace_id != 0 {
+            return self.reload("the hub's keyspace was restored").await;
+        }
         if !reply.more && !is_first && next.reload_began == 0 {
             next.complete_ms = self.host.now().wall_ms;
         }

@@ -1,5 +1,7 @@
 //! Identifies a hub's keyspace, so that a site notices when the keyspace was replaced, and knows whether it was restored.
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::messages::{EarlierRestore, HubKeyspace, KeyspaceOrigin};
 use crate::mutants::{Mutant, Rules};
 
@@ -53,6 +55,16 @@ pub fn awaiting_restore(keyspace: &str) -> String {
         "the hub's keyspace `{keyspace}` was replaced and has not been restored, so sites keep their rows and their unsent writes; \
          restore it, or run `hansa site resume {keyspace}` at the hub to continue without a restore"
     )
+}
+
+/// The ID of a keyspace that was created with the ID `created`, after the restore with the ID `restore`, which is 0 if there was none.
+///
+/// Two attempts to replace a cluster can have the same cluster ID and keyspace numbers, so only the restore distinguishes them.
+pub fn id_after_restore(created: u64, restore: u64, rules: Rules) -> u64 {
+    if restore == 0 || rules.broken(Mutant::RestoreKeepsKeyspaceId) {
+        return created;
+    }
+    xxh3_64_with_seed(&restore.to_le_bytes(), created).max(1)
 }
 
 /// Whether a site that knows the keyspace with the ID `known` must not use this keyspace yet.

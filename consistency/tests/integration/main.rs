@@ -34,6 +34,7 @@ mod long_cut;
 mod many_shards;
 mod matrix;
 mod repaired;
+mod repeated_restores;
 mod replication;
 mod request_ids;
 mod scripts;

@@ -1,7 +1,7 @@
 //! Tests of the decisions after a restore. The simulator's focus `sites` checks the same rules under random faults.
 
 use super::*;
-use crate::sites::EarlierRestore;
+use crate::sites::{EarlierRestore, id_after_restore};
 
 fn created(id: u64) -> HubKeyspace {
     HubKeyspace {
@@ -99,6 +99,17 @@ fn lineage_follows_a_second_restore_from_either_keyspace() {
     assert_eq!(lane.follow("a", &restored(2, "a", 15, 100)), [1, 2]);
     assert_eq!(lane.clone().follow("a", &restored(3, "a", 90, 200)), [1, 2]);
     assert!(lane.follow("a", &restored(3, "a", 150, 200)).is_empty());
+}
+
+#[test]
+fn lineage_follows_another_restore_with_the_same_cluster_id_and_keyspace_number() {
+    let id = |restore| id_after_restore(2, restore, Rules::default());
+    let mut lane = Lane::new();
+    assert_eq!(lane.follow("b", &restored(id(7), "a", 15, 100)), [1, 2]);
+    assert_eq!(lane.0.step(at("b", Some(&created(id(0))))), Step::Wait);
+    assert_eq!(lane.follow("b", &restored(id(8), "a", 25, 200)), [2]);
+    assert!(lane.follow("c", &restored(3, "b", 250, 300)).is_empty());
+    assert_eq!(lane.0.notice(), "");
 }
 
 /// The restore of a backup of keyspace 2, which was itself restored from the keyspace `name` of cluster `a`.

@@ -3,13 +3,15 @@
 use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::sites::{HubKeyspace, KeyspaceOrigin, RestoreRecord, combined};
+use hansa_consistency::sites::{
+    HubKeyspace, KeyspaceOrigin, RestoreRecord, combined, id_after_restore,
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::service::Edge;
 use crate::service::sites::messages::Convert as _;
 
-/// The value of `HubKeyspace.id`.
+/// The value of `HubKeyspace.id` until the keyspace is restored.
 pub(super) fn hub_keyspace_id(cluster: &str, id: KeyspaceId) -> u64 {
     xxh3_64_with_seed(cluster.as_bytes(), id.0.into()).max(1)
 }
@@ -18,6 +20,12 @@ impl Edge {
     /// Whether restores can be recorded. A node that does not know assumes so, which at worst makes a site wait.
     fn records_restores(&self) -> bool {
         self.writes_format(FORMAT_5).unwrap_or(true)
+    }
+
+    /// The value of `HubKeyspace.id`.
+    fn id_for_sites(&self, cluster: &str, id: KeyspaceId) -> u64 {
+        let restore = self.restore_of(id).map_or(0, |it| it.id);
+        id_after_restore(hub_keyspace_id(cluster, id), restore, Rules::default())
     }
 
     /// Describes a keyspace, unless it does not exist or restores cannot be recorded. Fails with the link's problem during a restore.
@@ -31,7 +39,7 @@ impl Edge {
             .map(|it| (names.keyspace_name(it), self.restore_of(it).convert()))
             .collect();
         let Some(mut keyspace) = combined(
-            hub_keyspace_id(names.cluster_id(), id),
+            self.id_for_sites(names.cluster_id(), id),
             &records,
             Rules::default(),
         ) else {
@@ -43,8 +51,11 @@ impl Edge {
         if keyspace.origin == KeyspaceOrigin::Created {
             let purged = names.purged_before(id);
             let discarded = purged.take_while(|it| !self.was_lost(*it));
-            let ids = discarded.map(|it| hub_keyspace_id(names.cluster_id(), it));
+            let cluster = names.cluster_id();
+            let ids = discarded
+                .flat_map(|it| [self.id_for_sites(cluster, it), hub_keyspace_id(cluster, it)]);
             keyspace.replaces = ids.collect();
+            keyspace.replaces.dedup();
         }
         Ok(Some(keyspace))
     }
