@@ -111,6 +111,7 @@ impl Config {
                 health: Health::new(name),
                 pseudonyms: None,
                 fields: Fields::default(),
+                accepted_restores: Vec::new(),
             };
             if let Some(text) = warning(&settings) {
                 source.health.log(&text);

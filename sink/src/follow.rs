@@ -35,6 +35,8 @@ pub(crate) struct Source {
     /// `None` if the sink delivers the real keys.
     pub(crate) pseudonyms: Option<Arc<Pseudonyms>>,
     pub(crate) fields: Fields,
+    /// The values of `--accept-restore`.
+    pub(crate) accepted_restores: Vec<String>,
 }
 
 /// Reads pages of changes, and retries after temporary errors.

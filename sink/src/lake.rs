@@ -53,8 +53,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::clock::{format_time, now_ms};
 use crate::connect::ConnectionOptions;
 use crate::follow::{
-    HistoryProbe, PAUSE, Restores, Source, cursor_time_ms, is_caught_up, is_restored, is_too_old,
-    is_unrelated,
+    HistoryProbe, PAUSE, Restore, Restores, Source, cursor_time_ms, is_caught_up, is_restored,
+    is_too_old, is_unrelated,
 };
 use crate::health::Dependency;
 use columns::Day;
@@ -126,19 +126,30 @@ async fn feed_until_error(
             ),
             // The saved cursor gets the same error, which `feed` handles when it resumes.
             Err(error) if is_restored(&error) => sleep(PAUSE).await,
-            Err(error) => return Err(explain_cursor(error)),
+            Err(error) if is_unrelated(&error) => {
+                return Err(explain_cursor(error, restores.finished().await));
+            }
+            Err(error) => return Err(explain_cursor(error, None)),
         }
     }
 }
 
 /// Adds advice to a node's rejection of the cursor, because the node's own advice does not apply to a table.
-fn explain_cursor(error: anyhow::Error) -> anyhow::Error {
+fn explain_cursor(error: anyhow::Error, restore: Option<Restore>) -> anyhow::Error {
     let advice = if is_unrelated(&error) {
-        "the table was written from another cluster, or from an earlier keyspace with this name, so the sink did not commit. If the \
-         keyspace will be restored, start the sink again after the restore. Otherwise, correct `endpoints`, or set `to` to a new \
-         location. The cause"
+        let first = restore.map_or_else(
+            || {
+                "If the keyspace will be restored, start the sink again after the restore."
+                    .to_owned()
+            },
+            Restore::advice,
+        );
+        format!(
+            "the table was written from another cluster, or from an earlier keyspace with this name, so the sink did not commit. \
+             {first} Otherwise, correct `endpoints`, or set `to` to a new location. The cause"
+        )
     } else if is_too_old(&error) {
-        "the table's cursor has left the change history, so the table cannot be continued: set `to` to a new location. The cause"
+        "the table's cursor has left the change history, so the table cannot be continued: set `to` to a new location. The cause".to_owned()
     } else {
         return error;
     };
@@ -181,10 +192,17 @@ async fn feed(
         progress.send_replace((!saved.is_initial()).then_some(time_ms));
     };
     report(&saved);
-    restores.finished().await;
+    let newest = restores.finished().await;
+    let saved_ms = saved.time_ms;
+    let is_before_restore = |error: &anyhow::Error| {
+        is_restored(error)
+            || (is_too_old(error) && newest.is_some_and(|it| it.ended_after(saved_ms)))
+            || (is_unrelated(error)
+                && newest.is_some_and(|it| it.is_among(&source.accepted_restores)))
+    };
     let mut follower = source.follow(client, start);
     let mut page = match follower.next().await {
-        Err(error) if is_restored(&error) && !saved.is_initial() => {
+        Err(error) if is_before_restore(&error) && !saved.is_initial() => {
             if !mark_restore(restores, source, table, &mut saved).await? {
                 return Ok(());
             }

@@ -106,6 +106,9 @@ enum Command {
     Run {
         /// Path to the TOML file that defines the sinks
         file: PathBuf,
+        /// Let tables and topics that were written from another cluster follow the restore with this ID (repeatable)
+        #[arg(long, value_name = "ID")]
+        accept_restore: Vec<String>,
     },
     /// Examine or manage a continuous backup without contacting the cluster
     #[command(subcommand)]
@@ -158,7 +161,10 @@ enum BackupCommand {
 #[tokio::main]
 async fn main() -> ExitCode {
     let outcome = match Command::parse() {
-        Command::Run { file } => run(&file).await,
+        Command::Run {
+            file,
+            accept_restore,
+        } => run(&file, &accept_restore).await,
         Command::Backup(command) => backup(command).await,
         Command::Restore(options) => restore::run(*options).await.map(|()| ExitCode::SUCCESS),
         Command::RestoreCluster(options) => restore::restore_cluster(*options)
@@ -200,8 +206,11 @@ async fn backup(command: BackupCommand) -> anyhow::Result<ExitCode> {
 }
 
 /// Signals are not handled: every sink may be killed at any moment, and resumes from its saved position.
-async fn run(file: &Path) -> anyhow::Result<ExitCode> {
-    let config = Config::read(file).with_context(|| file.display().to_string())?;
+async fn run(file: &Path, accepted_restores: &[String]) -> anyhow::Result<ExitCode> {
+    let mut config = Config::read(file).with_context(|| file.display().to_string())?;
+    for (source, _) in &mut config.sinks {
+        source.accepted_restores = accepted_restores.to_vec();
+    }
     let client = config.connection.client().await?;
     let healths: Arc<[_]> = config
         .sinks

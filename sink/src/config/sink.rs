@@ -183,6 +183,7 @@ impl Sink {
             health: Health::new(&self.name),
             pseudonyms: pseudonyms.map(Arc::new),
             fields: Fields::new(self.from.fields.clone(), required)?,
+            accepted_restores: Vec::new(),
         })
     }
 

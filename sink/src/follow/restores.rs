@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::{PAUSE, Source, may_pass};
 use crate::connect::ConnectionOptions;
+use crate::event::restore_name;
 use crate::health::Dependency;
 
 /// How often a running sink checks whether a restore has begun.
@@ -46,6 +47,26 @@ impl Restore {
     /// A node that lags behind can report an earlier restore, or an earlier state of the same restore.
     fn is_after(self, known: Restore) -> bool {
         self.id != known.id && (self.finished_ms == 0 || self.finished_ms > known.finished_ms)
+    }
+
+    /// Whether a position at this time is from before the restore. A node cannot tell that if the position is from an abandoned restore
+    /// with the same cluster ID, and reports only that it has left the history.
+    #[cfg(feature = "delta")]
+    pub(crate) fn ended_after(self, position_ms: Option<i64>) -> bool {
+        position_ms.is_some_and(|it| it.unsigned_abs() < self.finished_ms)
+    }
+
+    /// Whether the operator lets a destination that was written from another cluster follow this restore.
+    pub(crate) fn is_among(self, accepted: &[String]) -> bool {
+        accepted.contains(&restore_name(self))
+    }
+
+    /// The sentence that tells how to accept this restore. A sink cannot tell an abandoned restore from an unrelated cluster.
+    pub(crate) fn advice(self) -> String {
+        format!(
+            "If that was an abandoned restore of this keyspace, start `hansa-sink run` once with `--accept-restore {}`.",
+            restore_name(self)
+        )
     }
 
     /// The first time after the restore's own writes.
@@ -189,6 +210,34 @@ mod tests {
             Restore::of(&[keyspace], "orders")
         };
         assert!(restore(0).is_none() && restore(1).is_some());
+    }
+
+    #[test]
+    fn advice_accepts_only_its_own_restore() {
+        let restore = |id| Restore {
+            id,
+            to_ms: 1,
+            finished_ms: 20,
+        };
+        let accepted = ["00000000000000ab".to_owned()];
+        assert!(
+            restore(0xab)
+                .advice()
+                .contains("`--accept-restore 00000000000000ab`")
+        );
+        assert!(restore(0xab).is_among(&accepted) && !restore(0xac).is_among(&accepted));
+    }
+
+    #[test]
+    #[cfg(feature = "delta")]
+    fn restore_explains_only_a_position_from_before_its_end() {
+        let restore = Restore {
+            id: 1,
+            to_ms: 1,
+            finished_ms: 20,
+        };
+        assert!(restore.ended_after(Some(19)));
+        assert!(!restore.ended_after(Some(20)) && !restore.ended_after(None));
     }
 
     #[test]

@@ -21,7 +21,8 @@ impl Kafka {
         Ok(changes.next().await?.cursor.to_string())
     }
 
-    /// Fails unless each origin is the sink's keyspace, or the keyspace that the finished `restore` has replaced.
+    /// Fails unless each origin is the sink's keyspace, or the keyspace that the finished `restore` has replaced, or the operator
+    /// has accepted that restore.
     pub(super) async fn check_origins(
         &self,
         origins: HashSet<Arc<str>>,
@@ -31,13 +32,21 @@ impl Kafka {
         for origin in origins {
             probes.push(self.probe(Cursor::new(&*origin)));
         }
+        let is_accepted = restore.is_some_and(|it| it.is_among(&self.source.accepted_restores));
+        let advice = restore.map_or_else(
+            || {
+                "If the keyspace will be restored, start the sink again after the restore."
+                    .to_owned()
+            },
+            Restore::advice,
+        );
         for outcome in join_all(probes).await {
             match outcome {
+                Err(error) if is_unrelated(&error) && is_accepted => {}
                 Err(error) if is_unrelated(&error) => bail!(
                     "the topic contains rows of another cluster, or of an earlier keyspace with this \
-                     name, so the sink did not change it. If the keyspace will be restored, start \
-                     the sink again after the restore. Otherwise, correct `endpoints`, use a new \
-                     topic, or set `prune = false` to leave those rows in the topic"
+                     name, so the sink did not change it. {advice} Otherwise, correct `endpoints`, \
+                     use a new topic, or set `prune = false` to leave those rows in the topic"
                 ),
                 Err(error) if is_restored(&error) && restore.is_none() => bail!(
                     "the topic contains rows from before a restore of the keyspace, and the sink \

@@ -84,6 +84,7 @@ mod tests {
 
     fn ids(name: &str, mode: Mode) -> RequestIds {
         let source = Source {
+            accepted_restores: Vec::new(),
             name: name.to_owned(),
             keyspace: "orders".to_owned(),
             key_prefix: String::new(),
