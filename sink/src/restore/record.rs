@@ -126,8 +126,10 @@ impl RecordStore {
         let (record, is_in_use) = self.exchange(next).await?;
         ensure!(
             !is_in_use,
-            "keyspace `{}` already contains data; use `restore --into` to name a new keyspace, or \
-             use `hansa-sink undo` to put rows back in place",
+            "keyspace `{0}` already contains data, which includes deleted rows; use `restore --into` to name a new keyspace. If the \
+             keyspace replaces a lost one, you can instead stop its clients, discard its data with `hansa topology apply --set \
+             keyspaces.{0}=none --purge {0}`, create it again, and repeat the restore. If it is the original keyspace, use \
+             `hansa-sink undo` to put rows back in place",
             self.keyspace
         );
         Ok(record)

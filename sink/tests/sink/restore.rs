@@ -245,6 +245,10 @@ async fn restore_and_undo_bring_back_every_type() {
             "already contains data",
         ),
         (
+            format!("restore archive map --at {from}"),
+            "--set keyspaces.map=none --purge map`, create it again",
+        ),
+        (
             format!("restore archive set --at {to} --into set-old"),
             "already holds a restore",
         ),
