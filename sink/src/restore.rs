@@ -140,10 +140,12 @@ async fn find_jobs(
         }
         earlier.push(found);
     }
-    // After a restore has finished, `latest` or `10m ago` means a newer time, which the keyspace does not hold.
-    let is_finished = earlier
-        .iter()
-        .all(|it| it.as_ref().is_some_and(|record| record.is_complete));
+    // After a restore has finished and is recorded, `latest` or `10m ago` means a newer time, which the keyspace does not hold.
+    let is_finished = names.iter().zip(&earlier).all(|(name, found)| {
+        found.as_ref().is_some_and(|it| {
+            it.is_complete && !predecessor::is_unrecorded(nodes, &options.target_of(name), &it.goal)
+        })
+    });
     let mut records = earlier.iter().flatten();
     let time_ms = match records.find(|it| !is_finished && it.requested == at.text) {
         Some(record) => record.goal.time_ms,

@@ -190,10 +190,13 @@ impl Job {
         Ok(())
     }
 
-    /// Records the start of all unfinished jobs. Sessions, sinks and sites continue as soon as no record is unfinished, so this must
-    /// precede the end of the first job.
+    /// Records the start of all unfinished jobs, and of those that an earlier command could not record. Sessions, sinks and sites continue
+    /// as soon as no record is unfinished, so this must precede the end of the first job.
     pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<()> {
-        for job in jobs.iter_mut().filter(|it| !it.is_complete()) {
+        for job in jobs {
+            if job.is_complete() && !predecessor::is_unrecorded(nodes, &job.target, &job.record.goal) {
+                continue;
+            }
             let Some(restore) =
                 predecessor::record_of(nodes, &job.source, &job.target, &job.record)
             else {
@@ -241,7 +244,11 @@ impl Job {
         let (target, record) = (&self.target, &mut self.record);
         if record.is_complete {
             note!("{target}: an earlier command has already completed this restore");
-            let restore = predecessor::unfinished(nodes, target, &record.goal);
+            let begun = self.restore.take();
+            if begun.is_some() {
+                note!("{target}: recording the restore");
+            }
+            let restore = begun.or_else(|| predecessor::unfinished(nodes, target, &record.goal));
             return predecessor::finish(nodes, target, restore).await;
         }
         let mut store = RecordStore::new(Caller::new(nodes, target)?, target);

@@ -7,7 +7,7 @@ use hansa_backup::predecessor::{FIRST_CONFIGURATION, SavedRestore, next_record};
 use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore};
 use tokio::time::sleep;
 
-use super::calls::Caller;
+use super::calls::{Caller, are_upgraded};
 use super::record::{Goal, Record};
 use crate::archive::coverage::Missing;
 use crate::nodes::Nodes;
@@ -24,7 +24,18 @@ fn existing<'a>(nodes: &'a Nodes, target: &str) -> Option<&'a KeyspaceRestore> {
     nodes.keyspace(target)?.restore.as_ref()
 }
 
-/// The record of a restore that is about to write rows, unless an earlier restore of the same keyspace has finished.
+/// Whether the cluster lacks the record of a restore that has written all of its rows.
+pub(super) fn is_unrecorded(nodes: &Nodes, target: &str, goal: &Goal) -> bool {
+    are_upgraded(nodes) && accepts_late_record(existing(nodes, target), &goal.cluster_id)
+}
+
+/// A late record must not replace that of another restore. It replaces that of `hansa site resume`, which has the ID 0, in a new cluster,
+/// because sinks still need it there.
+fn accepts_late_record(existing: Option<&KeyspaceRestore>, source_cluster: &str) -> bool {
+    existing.is_none_or(|it| it.id == 0 && it.cluster != source_cluster)
+}
+
+/// The record of a restore, unless an earlier restore of the same keyspace has finished.
 pub(super) fn record_of(
     nodes: &Nodes,
     source: &KeyspaceInfo,
@@ -108,6 +119,21 @@ pub(super) async fn finish(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repeated_restore_adds_a_missing_record_but_replaces_no_other_restore() {
+        let record = |id, cluster: &str| KeyspaceRestore {
+            id,
+            cluster: cluster.to_owned(),
+            finished_ms: 9,
+            ..KeyspaceRestore::default()
+        };
+        assert!(accepts_late_record(None, "old"));
+        assert!(accepts_late_record(Some(&record(0, "new")), "old"));
+        for kept in [record(7, "old"), record(7, "other"), record(0, "old")] {
+            assert!(!accepts_late_record(Some(&kept), "old"), "{kept:?}");
+        }
+    }
 
     #[test]
     fn recorded_time_ends_where_the_first_region_is_missing() {
