@@ -10,8 +10,10 @@
 //! 2. This file: changing and reporting them.
 //! 3. `restores/cursors.rs`: change streams and consumers.
 //! 4. `restores/sessions.rs`: session tokens.
+//! 5. `restores/losses.rs`: whether a keyspace is lost at the time of its purge.
 
 mod cursors;
+mod losses;
 mod records;
 mod sessions;
 
@@ -68,15 +70,20 @@ impl Edge {
     }
 
     /// Records the keyspaces that the nodes report as lost, because those reports end with the purge. Edge sites wait for the restore of
-    /// such a keyspace, and continue after any other purge.
-    pub(super) async fn record_lost_keyspaces(self: &Arc<Edge>) -> Result<(), Failure> {
+    /// such a keyspace, and continue after any other purge. `purge` has the names of the keyspaces that are about to be purged.
+    pub(super) async fn record_lost_keyspaces(
+        self: &Arc<Edge>,
+        purge: &[String],
+    ) -> Result<(), Failure> {
         let names = self.names();
+        let unconfirmed = self.possibly_lost(&names, purge).await;
         let peers = names.members().filter(|it| it.0 != self.node);
         let reports = peers.filter_map(|it| self.heard().of(it.0));
         let lost: BTreeSet<u16> = reports
             .chain([self.known()])
             .flat_map(|it| it.lost_keyspaces)
             .filter_map(|it| u16::try_from(it).ok().map(KeyspaceId))
+            .chain(unconfirmed)
             .filter(|it| *it != KeyspaceId::SYSTEM && !self.was_lost(*it))
             .map(|it| it.0)
             .collect();

@@ -325,7 +325,7 @@ impl Edge {
             about = format!("{about}, purges {name}");
         }
         let work = async {
-            self.record_lost_keyspaces().await?;
+            self.record_lost_keyspaces(&request.purge).await?;
             self.decide(request).await
         };
         self.recorded(principal, "apply_topology", None, about, work)

@@ -1,4 +1,4 @@
-//! A one-node hub and one edge site in this process.
+//! A hub, by default of one node, and one edge site in this process.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -18,6 +18,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
 
+use crate::nodes::membership::until;
 use crate::nodes::support::{Client, Cluster, PATIENCE, Running};
 
 pub(super) struct Shop {
@@ -73,6 +74,10 @@ impl Shop {
     /// Starts a hub whose user `shop` has these grants.
     pub(super) async fn with_grants(grants: Value, change: impl FnOnce(&mut Settings)) -> Shop {
         let hub = Cluster::start_with(1, Engine::Fjall, |all| change(&mut all[0]));
+        Shop::with_hub(hub, grants).await
+    }
+
+    pub(super) async fn with_hub(hub: Cluster, grants: Value) -> Shop {
         hub.client(0)
             .await
             .put_when_there_is_a_quorum("first", "")
@@ -106,12 +111,13 @@ impl Shop {
             "roles": {"all": [{"may": ["read", "write", "operate", "access", "backup"]}], "shop": grants},
             "users": {"anonymous": {"roles": ["all"]}, "shop": {"roles": ["shop"], "tokens": [self.stored_token]}},
         });
-        security
-            .set_access(v1::SetAccessRequest {
-                rules: rules.to_string(),
-            })
-            .await
-            .unwrap();
+        // The first rules are rejected until all nodes have confirmed that they can enforce them.
+        until(async || {
+            let rules = rules.to_string();
+            let mut security = SecurityClient::new(self.hub_channel());
+            security.set_access(v1::SetAccessRequest { rules }).await
+        })
+        .await;
     }
 
     pub(super) fn hub_channel(&self) -> Channel {

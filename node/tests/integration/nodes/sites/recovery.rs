@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use hansa_node::store::Engine;
+use hansa_node::unstable::Settings;
 use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
@@ -9,7 +11,8 @@ use hansa_proto::v1::scan_row::Content;
 use serde_json::json;
 
 use super::fixture::{Shop, becomes};
-use crate::nodes::support::Client;
+use crate::nodes::membership::{self, setting, until, until_metric};
+use crate::nodes::support::{Client, Cluster};
 
 const SHARDS: u32 = 4;
 
@@ -171,5 +174,64 @@ async fn a_site_continues_after_a_purge_and_sends_what_a_later_restore_lacks() {
             .all(|it| it.error.is_empty() && it.warning.is_empty())
     })
     .await;
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_waits_for_a_keyspace_that_is_purged_right_after_its_loss() {
+    let hub = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
+        for settings in all {
+            settings.metrics_listen = Some(settings.listen);
+            let mut orders = settings.topology.keyspaces[0].clone();
+            "orders".clone_into(&mut orders.name);
+            orders.regions = orders.regions.split_off(2);
+            settings.topology.keyspaces.push(orders);
+        }
+    });
+    let mut shop = Shop::with_hub(hub, json!([{"may": ["upload"], "keyspace": "orders"}])).await;
+    for node in 0..3 {
+        until_metric(&shop.hub, node, "hansa_notes_total", "\"configured\"", 1).await;
+    }
+    let mut site = shop.start_site(&[]).await;
+    shop.settled().await;
+    order(&mut site, "a", "lost").await;
+    let mut voter = shop.hub.client(2).await;
+    becomes(1, async || contents(&mut voter, "orders").await.len()).await;
+    shop.settled().await;
+    shop.stop_site().await;
+    drop(voter);
+
+    shop.hub.stop(2).await;
+    std::fs::remove_dir_all(&shop.hub.settings(2).data_dir).unwrap();
+    shop.hub.restart(2).await;
+    // The purge does not wait for the voter's periodic report.
+    let purge = v1::ApplyTopologyRequest {
+        purge: vec!["orders".to_owned()],
+        ..setting(&["keyspaces.orders=none"])
+    };
+    for change in [
+        purge,
+        setting(&[
+            "keyspaces.orders.type=register",
+            "keyspaces.orders.shards=1",
+        ]),
+    ] {
+        until(async || membership::apply(&shop.hub, 0, &change).await).await;
+    }
+
+    let mut site = shop.start_site(&[]).await;
+    order(&mut site, "b", "unsent").await;
+    let error = until(async || {
+        let mut errors = shop.status().await.keyspaces.into_iter().map(|it| it.error);
+        errors
+            .find(|it| it.contains("has not been restored"))
+            .ok_or("the site does not wait")
+    })
+    .await;
+    let position = |words: &str| error.find(words).unwrap();
+    assert!(
+        position("run that command again") < position("site resume"),
+        "{error}"
+    );
     shop.stop().await;
 }
