@@ -25,8 +25,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use crate::earlier::SavedRestore;
 use crate::indexes::SavedIndex;
-use crate::predecessor::SavedRestore;
 
 /// The version of every file in a backup.
 const FORMAT: u32 = 1;

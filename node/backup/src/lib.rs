@@ -15,13 +15,15 @@
 //! 8. [`subjects`]: copying the encryption keys of data subjects (partition keys that are each encrypted with their own key).
 //!    No backup contains these keys.
 //! 9. [`indexes`]: the definitions of secondary indexes.
-//! 10. `predecessor`: the record that tells a cluster which keyspace a restore replaces.
+//! 10. `predecessor`: the record that tells a cluster which keyspace a restore replaces. `earlier` has that keyspace's own restores.
 //! 11. `counts`: the results of reading restored rows back.
 //! 12. `tables`: the catalog of DynamoDB tables.
 
 pub mod cipher;
 #[doc(hidden)]
 pub mod counts;
+#[doc(hidden)]
+pub mod earlier;
 pub mod encryption;
 pub mod format;
 pub mod indexes;

@@ -4,9 +4,9 @@
 //! is too early only causes repeated work, so an unknown time is recorded as 0.
 
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_proto::v1::{EarlierRestore, KeyspaceInfo, KeyspaceRestore};
-use serde::{Deserialize, Serialize};
+use hansa_proto::v1::KeyspaceRestore;
 
+use crate::earlier::SavedRestore;
 use crate::format::Manifest;
 
 /// The warning for a cluster that cannot store the record.
@@ -20,48 +20,6 @@ pub const FIRST_CONFIGURATION: &str = "FIRST_CONFIGURATION";
 
 /// The cause of a `DAMAGED` for a shard that is lost. Other damaged shards can be salvaged.
 pub const KEYSPACE_LOST: &str = "KEYSPACE_LOST";
-
-/// A restore that a keyspace had gone through before its backup. It has the fields of `EarlierRestore`.
-#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct SavedRestore {
-    cluster: String,
-    keyspace: String,
-    to_ms: u64,
-    finished_ms: u64,
-}
-
-impl SavedRestore {
-    /// The restores of a keyspace, newest first.
-    pub fn all_of(keyspace: &KeyspaceInfo) -> Vec<SavedRestore> {
-        // `hansa site resume` records the ID 0, and restores nothing.
-        let Some(record) = keyspace.restore.as_ref().filter(|it| it.id != 0) else {
-            return Vec::new();
-        };
-        let mut all = vec![SavedRestore {
-            cluster: record.cluster.clone(),
-            keyspace: record.keyspace.clone(),
-            to_ms: record.to_ms,
-            finished_ms: record.finished_ms,
-        }];
-        all.extend(record.earlier.iter().map(|it| SavedRestore {
-            cluster: it.cluster.clone(),
-            keyspace: it.keyspace.clone(),
-            to_ms: it.to_ms,
-            finished_ms: it.finished_ms,
-        }));
-        all
-    }
-
-    fn to_wire(&self) -> EarlierRestore {
-        EarlierRestore {
-            cluster: self.cluster.clone(),
-            keyspace: self.keyspace.clone(),
-            to_ms: self.to_ms,
-            finished_ms: self.finished_ms,
-        }
-    }
-}
 
 /// The record for a restore into a keyspace whose current record is `existing`. A resumed restore keeps its ID. `saved` has the
 /// predecessor's own restores.
@@ -102,6 +60,8 @@ pub fn complete_ms(manifest: &Manifest, keyspace: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+
+    use hansa_proto::v1::KeyspaceInfo;
 
     use super::*;
     use crate::format::{Keyspace, Note, Plan};

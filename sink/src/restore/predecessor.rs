@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use hansa_backup::predecessor::{FIRST_CONFIGURATION, SavedRestore, next_record};
+use hansa_backup::earlier::SavedRestore;
+use hansa_backup::predecessor::{FIRST_CONFIGURATION, next_record};
 use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore};
 use tokio::time::sleep;
 

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use hansa_backup::earlier::SavedRestore;
 use hansa_backup::encryption::{Key, wrapped};
-use hansa_backup::predecessor::{KEYSPACE_LOST, SavedRestore};
+use hansa_backup::predecessor::KEYSPACE_LOST;
 use hansa_backup::selection::{KEYS_ARE_EXCLUDED, is_readable_from, is_selected};
 use hansa_backup::undecided::Accepted;
 use hansa_client::admin::{KeyspaceInfo, ShardPage};
