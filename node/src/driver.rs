@@ -154,7 +154,9 @@ use crate::store::sequence::SequenceFile;
 use crate::store::{Store, StoreError, View};
 
 pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
-pub(crate) use self::budget::{Budget, BudgetPart, Charge, RequestMemory, Transfer, Transfers};
+pub(crate) use self::budget::{
+    Budget, BudgetPart, Charge, GroupMemory, RequestMemory, Transfer, Transfers,
+};
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;
 pub use self::clock::now;
@@ -439,7 +441,7 @@ impl DriverHandle {
         let read = request.command.is_read();
         let (sender, outcome) = oneshot::channel();
         let memory = read.then(RequestMemory::current).flatten();
-        let reply_to = ReplySender { sender, memory };
+        let reply_to = ReplySender::for_request(sender, memory);
         self.mailbox
             .request(caller, id, request, reply_to)
             .map_err(|refused| match refused {
@@ -467,6 +469,7 @@ impl DriverHandle {
         let count = requests.len();
         let (mut mail, mut open) = (Vec::with_capacity(count), Vec::with_capacity(count));
         self.shares().charge(caller, count);
+        let group = GroupMemory::current();
         for request in requests {
             let id = OpId(self.next_id.fetch_add(1, Ordering::Relaxed));
             let guard = RequestGuard {
@@ -481,7 +484,8 @@ impl DriverHandle {
             };
             let (reply_to, outcome) = oneshot::channel();
             open.push((guard, outcome, applied, request.deadline + DEADLINE_GRACE));
-            mail.push((id, Box::new(request), ReplySender::from(reply_to)));
+            let reply_to = ReplySender::for_step(reply_to, group.as_ref(), &request.command);
+            mail.push((id, Box::new(request), reply_to));
         }
         self.mailbox.admitted_requests(caller, mail);
         let mut results = Vec::with_capacity(count);

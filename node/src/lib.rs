@@ -89,6 +89,7 @@
 //! - `metrics.rs`, `telemetry.rs`, `traces.rs`: metrics, logs and traces.
 //! - `mutant.rs`: deliberate bugs that tests must detect.
 //! - `background.rs`: background threads that can be stopped.
+//! - `parsing.rs`: runs the parsers of large requests outside of the runtime.
 //! - `lock.rs`: locking that ignores mutex poisoning.
 
 pub mod access;
@@ -118,6 +119,7 @@ mod maintenance;
 pub mod metrics;
 pub mod mutant;
 pub mod open;
+mod parsing;
 pub mod peers;
 pub mod provider;
 pub mod residency;

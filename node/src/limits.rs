@@ -122,7 +122,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- the memory budget for requests and replies in flight (`driver/budget.rs`)
 
-/// The bytes that callers share in each of the budget's two parts. The whole budget must fit into the node's target of the cache plus
+/// The bytes that callers share in each of the budget's three parts. The whole budget must fit into the node's target of the cache plus
 /// 256 MiB, together with up to 48 MiB of write buffers and the other items in `docs/operate/sizing.md`.
 pub(crate) const BUDGET_PART_BYTES: usize = 32 << 20;
 
@@ -163,6 +163,12 @@ pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(30);
 
 /// The largest body that is read before it is charged, in bytes. It is one HTTP/2 frame, which the node has to buffer anyway.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 16 << 10;
+
+/// The largest request that is scanned or parsed on a thread of the runtime, in bytes. Ordinary requests avoid the switch of threads.
+pub(crate) const INLINE_PARSE_BYTES_MAX: usize = 64 << 10;
+
+/// The most threads that scan or parse larger requests at once. More would take the CPU from the runtime and the driver.
+pub(crate) const PARSER_THREADS_MAX: usize = 2;
 
 /// The bytes that are read of a larger message before it is charged. They hold the ID, the command and the longest keyspace name.
 pub(crate) const MESSAGE_START_BYTES: usize = 256;
@@ -571,6 +577,10 @@ pub const NODES_MAX: usize = 1024;
 
 /// The size of a transaction is measured in *units*: one for each row, and one for this many bytes of keys and values.
 pub(crate) const TRANSACTION_UNIT_BYTES: usize = 2048;
+
+/// The most bytes of values that one group of transactions holds. A transaction of the DynamoDB endpoint can read 24 MiB, and the rest
+/// allows for etags and encryption.
+pub(crate) const TRANSACTION_GROUP_READ_BYTES_MAX: usize = 25 << 20;
 
 /// The most units of the transactions that are running or cleaning up. Their steps then take at most a quarter of the replica's open
 /// requests, and their values at most half of the mailbox.

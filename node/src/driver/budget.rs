@@ -1,12 +1,14 @@
 //! The node's memory budget for client requests and replies in flight (`docs/internals/decisions/0060-one-memory-budget.md`).
 //!
-//! The budget has two *parts*, one for requests and one for replies. A request may wait for a charge of the second part while it holds
-//! a charge of the first. The holder of a reply's charge never waits for another charge, so waiting cannot form a cycle.
+//! The budget has three *parts*: for requests, for replies, and for the values that transactions read. The holder of a charge may wait
+//! only for a later part, so waiting cannot form a cycle.
 //!
 //! In each part, small charges come from a reserve that needs no lock. All other charges are divided among the callers by [`Shares`].
 //!
-//! `budget/request.rs` holds the charges of one request, and `budget/transfers.rs` detects clients that keep charges by stalling.
+//! `budget/request.rs` holds the charges of one request, and `budget/group.rs` the charge of a group of transactions.
+//! `budget/transfers.rs` detects clients that keep charges by stalling.
 
+mod group;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::timeout;
 
+pub(crate) use self::group::GroupMemory;
 pub(crate) use self::request::RequestMemory;
 pub(crate) use self::transfers::{Transfer, Transfers};
 use super::caller::{Caller, Shares};
@@ -40,11 +43,14 @@ pub enum BudgetPart {
     Requests,
     /// The memory that a request needs later, such as its results. Wait for this part only while holding no charge of it.
     Replies,
+    /// The values that transactions read. Wait for this part only while holding no charge of it.
+    Transactions,
 }
 
 pub(crate) struct Budget {
     requests: Pool,
     replies: Pool,
+    transactions: Pool,
     /// One permit for each byte of the bodies of the requests that wait for a charge.
     unread: Semaphore,
     /// The total of all charges.
@@ -148,6 +154,7 @@ impl Budget {
         Arc::new(Budget {
             requests: Pool::new(),
             replies: Pool::new(),
+            transactions: Pool::new(),
             unread: Semaphore::new(BUDGET_UNREAD_BYTES),
             charged,
         })
@@ -157,6 +164,7 @@ impl Budget {
         match part {
             BudgetPart::Requests => &self.requests,
             BudgetPart::Replies => &self.replies,
+            BudgetPart::Transactions => &self.transactions,
         }
     }
 

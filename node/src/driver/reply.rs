@@ -2,37 +2,73 @@
 
 use std::sync::Arc;
 
+use hansa_consistency::key::Row;
 use hansa_consistency::request::ScannedRow;
-use hansa_consistency::unstable::{Answer, Reason, Refusal, Reply};
+use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply};
 use tokio::sync::oneshot;
 
-use super::budget::RequestMemory;
+use super::budget::{GroupMemory, RequestMemory};
 
 type Outcome = Result<Reply, Refusal>;
 
 #[derive(Debug)]
 pub(super) struct ReplySender {
     pub(super) sender: oneshot::Sender<Outcome>,
-    /// The client request for which this read runs, until the result has been charged.
-    pub(super) memory: Option<Arc<RequestMemory>>,
+    /// The payer of a read's result, until the result has been charged.
+    payer: Option<Payer>,
+}
+
+#[derive(Debug)]
+enum Payer {
+    Request(Arc<RequestMemory>),
+    Group(Arc<GroupMemory>, Row),
+}
+
+impl Payer {
+    fn add_result(&self, bytes: usize) -> bool {
+        match self {
+            Payer::Request(memory) => memory.add_result(bytes),
+            Payer::Group(memory, row) => memory.add_value(row, bytes),
+        }
+    }
 }
 
 impl From<oneshot::Sender<Outcome>> for ReplySender {
     fn from(sender: oneshot::Sender<Outcome>) -> ReplySender {
         ReplySender {
             sender,
-            memory: None,
+            payer: None,
         }
     }
 }
 
 impl ReplySender {
+    /// Charges the result to a client request, if there is one.
+    pub(super) fn for_request(
+        sender: oneshot::Sender<Outcome>,
+        memory: Option<Arc<RequestMemory>>,
+    ) -> ReplySender {
+        let payer = memory.map(Payer::Request);
+        ReplySender { sender, payer }
+    }
+
+    /// Charges the result to a group of transactions, if there is one and the step returns a value.
+    pub(super) fn for_step(
+        sender: oneshot::Sender<Outcome>,
+        group: Option<&Arc<GroupMemory>>,
+        step: &Command,
+    ) -> ReplySender {
+        let read = group.zip(GroupMemory::row_read_by(step));
+        let payer = read.map(|(group, row)| Payer::Group(Arc::clone(group), row.clone()));
+        ReplySender { sender, payer }
+    }
+
     /// Charges the result, or replaces it with an error. A caller that does not poll its requests therefore cannot pile up results.
     pub(super) fn charge(&mut self, outcome: &mut Outcome) {
-        if let Some(memory) = self.memory.take()
+        if let Some(payer) = self.payer.take()
             && outcome
                 .as_ref()
-                .is_ok_and(|it| !memory.add_result(size_of_answer(&it.answer)))
+                .is_ok_and(|it| !payer.add_result(size_of_answer(&it.answer)))
         {
             let message = "this node has no memory left for the result of the read; retry later";
             *outcome = Err(Refusal::not_applied(Reason::Overloaded, message));
@@ -58,7 +94,7 @@ fn size_of_answer(answer: &Answer) -> usize {
             .iter()
             .map(|it| it.position.len() + size_of_row(&it.row))
             .sum(),
-        // Writes and transactions are never discarded, so their results are charged only in the encoded reply.
+        // Writes are never discarded, so their results are charged only in the encoded reply.
         _ => 0,
     }
 }

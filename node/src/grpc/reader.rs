@@ -15,6 +15,7 @@ use crate::limits::{
     DENIED_LIST_BYTES_MAX, LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BASE_BYTES,
     REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
 };
+use crate::parsing;
 use crate::service::Edge;
 
 /// The size of the compression flag and the length, which precede each message.
@@ -170,22 +171,28 @@ impl Reader {
     ) -> Result<Result<(Bytes, Charge), Failure>, Status> {
         // The handler or the log makes one more copy of the bytes.
         let (mut message, plain) = (start.bytes.clone(), REQUEST_BASE_BYTES + 2 * start.length);
-        let mut estimate = None;
+        let (mut estimate, mut buffered) = (None, None);
         if !start.is_complete() {
             let budget = terms.edge.budget();
             estimate = budget.try_admit(terms.caller, plain + LIST_ALLOWANCE_BYTES);
             // Read the message before it waits. Unread calls would fill the window of their connection, so that the admitted calls could
             // not arrive.
-            let Some(_buffered) =
-                budget.try_buffer(if estimate.is_some() { 0 } else { start.length })
-            else {
+            buffered = budget.try_buffer(if estimate.is_some() { 0 } else { start.length });
+            if buffered.is_none() {
                 return Ok(Err(terms.edge.out_of_memory()));
-            };
+            }
             let _transfer = terms.shown.transfers.begin();
             message = self.read(message, start.length).await?;
             self.left = 0;
         }
-        let bytes = match terms.schema.list_bytes(terms.call, &message) {
+        let (schema, call, scanned) = (terms.schema, terms.call, message.clone());
+        let lists =
+            match parsing::run(start.length, move || schema.list_bytes(call, &scanned)).await {
+                Ok(lists) => lists,
+                Err(why) => return Ok(Err(Failure::internal(why))),
+            };
+        drop(buffered);
+        let bytes = match lists {
             Ok(lists) => plain + lists,
             Err(Undecodable::TooManyItems(list)) => return Ok(Err(Failure::too_many_items(list))),
             Err(Undecodable::Malformed) => return Err(malformed()),

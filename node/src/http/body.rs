@@ -27,6 +27,7 @@ use crate::limits::{
     LIST_ALLOWANCE_BYTES, LIST_BYTES_MAX, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES,
     SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
 };
+use crate::parsing;
 use crate::service::Edge;
 use crate::service::request::command::Command;
 use crate::service::request::gate::CALLS;
@@ -125,7 +126,8 @@ async fn receive(
             "the request body is incomplete or malformed, and was not processed; send it again",
         ),
     })?;
-    let structure = structure_bytes(&bytes);
+    let scanned = parsing::run(bytes.len(), move || (structure_bytes(&bytes), bytes));
+    let (structure, bytes) = scanned.await.map_err(Failure::internal)?;
     if structure > structure_max {
         return Err(denial_or(Failure::too_many_items("")));
     }

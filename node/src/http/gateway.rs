@@ -19,6 +19,7 @@ use super::openapi;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages, Strictness};
+use crate::parsing;
 use crate::service::Edge;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
@@ -38,8 +39,9 @@ pub(super) async fn call(
     body: Bytes,
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
-    let request = parse(&body, strictness(&call));
-    drop(body);
+    let strictness = strictness(&call);
+    let parsed = parsing::run(body.len(), move || parse(&body, strictness)).await;
+    let request = parsed.unwrap_or_else(|why| Err(Failure::internal(why)));
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (service.as_str(), request) {
         (_, Err(failure)) => Err(failure),

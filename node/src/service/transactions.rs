@@ -2,9 +2,11 @@
 //!
 //! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
 //!
-//! 1. *Admission* rejects it if its caller already has too many transactions. The values that it reads later also count.
+//! 1. *Admission* rejects it if its caller already has too many transactions.
 //! 2. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
 //! 3. It waits in the core's *queue* while another group of its lane writes one of its rows, and usually joins that group.
+//!
+//! The values that a group reads are charged to the memory budget (`driver/budget/group.rs`).
 //!
 //! Each group runs in its own task, so a client that disconnects does not leave rows locked. Its steps are exempt from the callers' limits.
 //! If a unique index is created or dropped meanwhile, the transaction runs again under the new catalog.
@@ -46,7 +48,7 @@ use self::capacity::Capacity;
 use self::host::NodeHost;
 use self::member::{Accepted, NodeMember};
 use super::Edge;
-use crate::driver::Caller;
+use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
 use crate::limits::TRANSACTION_UNIT_BYTES;
 use crate::lock::lock;
@@ -160,7 +162,9 @@ impl Edge {
                 },
             );
             let mut ids = lock(&state.idle_ids).pop().unwrap_or_default();
-            let ended = transaction::coordinate(&host, group, &mut ids).await;
+            let ended = GroupMemory::new(edge.budget(), caller)
+                .scope(transaction::coordinate(&host, group, &mut ids))
+                .await;
             edge.start_waiting_groups();
             let (is_measured, replied) = (ended.cleanup.follows_commit(), Instant::now());
             if let Err(refusal) = ended.cleanup.run(&host).await {

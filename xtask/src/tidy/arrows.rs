@@ -240,7 +240,7 @@ pub(crate) const LAYERS: &[Layers] = &[
                 "mutant",
                 "provider",
             ],
-            &["health", "identity", "json", "store"],
+            &["health", "identity", "json", "parsing", "store"],
             &["driver", "maintenance", "settings"],
             &[
                 "access",

@@ -3,9 +3,11 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
+use hansa_consistency::key::{KeyspaceId, Row};
 
 use super::BudgetPart::{Replies, Requests};
 use super::*;
+use crate::limits::{TRANSACTION_GROUP_READ_BYTES_MAX, TRANSACTION_UNIT_BYTES};
 
 const MIB: usize = 1 << 20;
 const LONG: Duration = Duration::from_secs(3600);
@@ -168,4 +170,33 @@ async fn request_that_exceeds_its_estimate_waits_for_the_rest() {
         (charge.bytes(), budget.charged.get()),
         (4 * MIB, 4 * MIB as i64)
     );
+}
+
+fn row(number: usize) -> Row {
+    Row::new(KeyspaceId(0), 1, number.to_string().as_bytes(), b"", None).unwrap()
+}
+
+#[tokio::test]
+async fn group_discards_values_that_do_not_fit_and_waits_for_their_size() {
+    let (budget, caller) = (Budget::new(Gauge::default()), Caller::fresh());
+    let [first, second] = [(); 2].map(|()| GroupMemory::new(&budget, caller));
+    let count = TRANSACTION_GROUP_READ_BYTES_MAX / MIB;
+    for _ in 0..2 {
+        assert!((0..count).all(|it| first.add_value(&row(it), MIB)));
+    }
+    assert!(!first.add_value(&row(count), MIB));
+    assert_eq!(first.bytes_of(&row(count)), MIB);
+    assert!(!first.begin_round());
+    assert_eq!(budget.charged.get(), CHARGE_BYTES_MAX as i64);
+
+    assert!(second.begin_round());
+    assert!(second.add_value(&row(0), TRANSACTION_UNIT_BYTES));
+    assert!(!second.add_value(&row(1), MIB));
+    assert_eq!(second.shortfall(), Some(MIB));
+    let mut waiting = pin!(second.reserve(MIB, LONG));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    drop(first);
+    assert!(waiting.await);
+    assert!(second.add_value(&row(1), MIB));
+    assert_eq!(budget.charged.get(), 2 * MIB as i64);
 }

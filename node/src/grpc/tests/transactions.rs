@@ -510,3 +510,22 @@ async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
         ["absent", "1"]
     );
 }
+
+#[tokio::test]
+async fn transaction_whose_values_can_never_fit_is_invalid_and_smaller_ones_succeed() {
+    let node = start().await;
+    let count = (crate::limits::TRANSACTION_GROUP_READ_BYTES_MAX >> 20) + 1;
+    let value = v1::transact_item::Change::Put(vec![b'x'; 1 << 20].into());
+    for number in 0..count {
+        let mut put = request(json!([{"key": number.to_string()}]));
+        put.items[0].change = Some(value.clone());
+        send(&node, put).await.unwrap();
+    }
+    let deletes = |count: usize| many(count, json!({"found": true, "delete": true}));
+    assert_eq!(rejection(&node, deletes(count)).await, "INVALID items");
+    // Together, these reads exceed the caller's share, so some of them wait and read again.
+    let checks = (0..8).map(|_| send(&node, request(many(3, json!({"found": true})))));
+    for result in join_all(checks).await {
+        result.unwrap();
+    }
+}

@@ -31,8 +31,6 @@ pub(super) struct Admitted {
     counts: Arc<Mutex<Counts>>,
     caller: Caller,
     units: usize,
-    /// The further units for the values that the transaction has read.
-    value_units: usize,
     keyspaces: Vec<KeyspaceId>,
 }
 
@@ -70,7 +68,6 @@ impl Admission {
             counts: Arc::clone(&self.0),
             caller,
             units,
-            value_units: 0,
             keyspaces,
         })
     }
@@ -84,26 +81,10 @@ impl Admission {
     }
 }
 
-impl Admitted {
-    /// Counts the values of the transaction's latest read. It does not wait for capacity, because the values are already in memory.
-    pub(super) fn hold_values(&mut self, units: usize) -> Result<(), Failure> {
-        if units > self.value_units {
-            let more = units - self.value_units;
-            if !lock(&self.counts).shares.take(self.caller, more) {
-                return Err(overloaded());
-            }
-            self.value_units = units;
-        }
-        Ok(())
-    }
-}
-
 impl Drop for Admitted {
     fn drop(&mut self) {
         let mut counts = lock(&self.counts);
-        counts
-            .shares
-            .give_back(self.caller, self.units + self.value_units);
+        counts.shares.give_back(self.caller, self.units);
         for id in &self.keyspaces {
             counts
                 .keyspaces
@@ -140,18 +121,5 @@ mod tests {
         assert!(admit(greedy, 1, 1).is_ok());
         assert!(!admission.close(KeyspaceId(0), Duration::ZERO));
         assert!(admit(greedy, 1, 0).is_ok());
-    }
-
-    #[test]
-    fn read_values_count_once_toward_the_callers_share() {
-        let (admission, caller) = (Admission::default(), Caller::fresh());
-        let admit = || admission.admit(caller, 1, Vec::new()).unwrap();
-        let (mut first, mut second) = (admit(), admit());
-        let units = TRANSACTION_UNITS_ADMITTED_MAX * 2 / 5;
-        first.hold_values(units).unwrap();
-        first.hold_values(units).unwrap();
-        assert_eq!(second.hold_values(units).unwrap_err().reason, "OVERLOADED");
-        drop(first);
-        second.hold_values(units).unwrap();
     }
 }

@@ -9,9 +9,9 @@ use hansa_consistency::unstable::transaction::{self, Abandoned, Host, IntentStep
 use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use tokio::time::Instant;
 
-use crate::driver::Caller;
+use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
-use crate::limits::RECOVERIES_RUNNING_MAX;
+use crate::limits::{RECOVERIES_RUNNING_MAX, TRANSACTION_GROUP_READ_BYTES_MAX};
 use crate::service::Edge;
 
 /// The shortest time between two log lines about failed recoveries.
@@ -20,6 +20,34 @@ const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct NodeHost<'a> {
     pub(super) edge: &'a Edge,
     pub(super) caller: Caller,
+}
+
+impl NodeHost<'_> {
+    /// Sends a round of reads. If the group's first values do not fit, it waits for memory for half of its time, and reads again. A
+    /// discarded value becomes an error, for which the coordinator knows whether the transaction may have committed.
+    async fn read(
+        &self,
+        memory: &GroupMemory,
+        requests: Vec<Request>,
+    ) -> Vec<Result<Reply, Refusal>> {
+        let driver = &self.edge.driver;
+        let again = memory.begin_round().then(|| requests.clone());
+        let mut results = driver.submit_admitted(self.caller, requests).await;
+        if let Some(again) = again
+            && let Some(bytes) = memory.shortfall()
+            && bytes <= TRANSACTION_GROUP_READ_BYTES_MAX
+        {
+            results.clear();
+            let deadline = again.iter().map(|it| it.deadline).min().unwrap_or_default();
+            let patience = deadline.saturating_sub(driver.monotonic()) / 2;
+            // Without the charge, the members whose values are small can still continue.
+            if !memory.reserve(bytes, patience).await {
+                self.edge.metrics.memory_rejections.inc();
+            }
+            results = driver.submit_admitted(self.caller, again).await;
+        }
+        results
+    }
 }
 
 impl Host for NodeHost<'_> {
@@ -33,7 +61,11 @@ impl Host for NodeHost<'_> {
             |it: &&Request| matches!(it.command, Command::Intent(_, IntentStep::Decide { .. }));
         let decision_sent = requests.first().filter(is_decision).map(|_| Instant::now());
         capacity.note_backlog(driver.backlog());
-        let results = driver.submit_admitted(self.caller, requests).await;
+        let is_read = |it: &Request| GroupMemory::row_read_by(&it.command).is_some();
+        let results = match GroupMemory::current().filter(|_| requests.iter().all(is_read)) {
+            Some(memory) => self.read(&memory, requests).await,
+            None => driver.submit_admitted(self.caller, requests).await,
+        };
         capacity.note_backlog(driver.backlog());
         if let (Some(sent), [Ok(_)]) = (decision_sent, results.as_slice()) {
             capacity.note_decision(keyspaces[0], sent.elapsed());

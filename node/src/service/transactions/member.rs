@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::try_join_all;
+use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::transaction::{
     Call, Committed, Failed, Member, Observed, TransactionId, Verdict,
 };
@@ -13,9 +14,9 @@ use tokio::sync::oneshot;
 use super::admission::Admitted;
 use super::capacity::Running;
 use super::items::row_to_wire;
-use crate::driver::Caller;
+use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
-use crate::limits::TRANSACTION_UNIT_BYTES;
+use crate::limits::TRANSACTION_GROUP_READ_BYTES_MAX;
 use crate::lock::lock;
 use crate::service::Edge;
 use crate::service::security::encrypted::RowCipher;
@@ -26,7 +27,7 @@ type Outcome = Result<Committed, Failure>;
 /// A transaction that has passed the node's limits, and counts toward them until it is dropped.
 pub(super) struct Accepted {
     caller: Caller,
-    admitted: Mutex<Admitted>,
+    _admitted: Admitted,
     _running: Running,
     function: Mutex<Function>,
 }
@@ -40,25 +41,28 @@ impl Accepted {
     ) -> Arc<Accepted> {
         Arc::new(Accepted {
             caller,
-            admitted: Mutex::new(admitted),
+            _admitted: admitted,
             _running: running,
             function: Mutex::new(Box::new(function)),
         })
     }
 
-    /// Runs the function, unless the values exceed the limit or the caller's share.
+    /// Runs the function, unless the values exceed the limit.
     fn evaluate(&self, values: &[Observed], limit: usize) -> Result<Verdict, Failure> {
         let bytes = Observed::total_bytes(values);
         if bytes > limit {
-            let message = format!(
-                "the rows with a condition, `add`, `read`, `keep_ttl` or a unique index hold {bytes} bytes, but a transaction can read at most \
-                 {limit}, so nothing was written; use fewer or smaller rows"
-            );
-            return Err(Failure::invalid("items", message));
+            return Err(too_many_bytes(bytes, limit));
         }
-        lock(&self.admitted).hold_values(bytes / TRANSACTION_UNIT_BYTES)?;
         lock(&self.function)(values)
     }
+}
+
+fn too_many_bytes(bytes: usize, limit: usize) -> Failure {
+    let message = format!(
+        "the rows with a condition, `add`, `read`, `keep_ttl` or a unique index hold {bytes} bytes, but a transaction can read at most \
+         {limit}, so nothing was written; use fewer or smaller rows"
+    );
+    Failure::invalid("items", message)
 }
 
 /// One call of an accepted transaction.
@@ -147,6 +151,17 @@ impl NodeMember {
                     (failed.refusal.applied, failed.refusal.message);
             }
             return failure;
+        }
+        // If the call's own values can never fit, a retry would not help.
+        if failed.refusal.reason == Reason::Overloaded
+            && failed.refusal.applied == Applied::No
+            && let Some(memory) = GroupMemory::current()
+        {
+            let read = self.call.targets.iter().filter(|it| it.reads);
+            let bytes: usize = read.map(|it| memory.bytes_of(&it.row)).sum();
+            if bytes > TRANSACTION_GROUP_READ_BYTES_MAX {
+                return too_many_bytes(bytes, self.call.read_bytes_max);
+            }
         }
         let mut items = Vec::new();
         for mut item in failed.items {
