@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_client::Client;
+use hansa_client::{Certs, Client};
 
 use super::cli::{PATIENCE, retry};
 use super::runner::{Op, Plan, Run, Stage, stop_cluster};
@@ -37,7 +37,7 @@ mod wave;
 use connection::Api;
 use definitions::Call;
 use examples::Node;
-use wave::{Clients, Gauge, SMALL_KEYSPACE};
+use wave::{Clients, Gauge, SMALL_DEADLINE, SMALL_KEYSPACE};
 
 /// The memory that a node may use in addition to its cache. `docs/operate/sizing.md` states this bound.
 pub const MEMORY_ABOVE_CACHE_MIB: u64 = 256;
@@ -139,7 +139,15 @@ fn process_id(stage: &Stage) -> Result<u32> {
 }
 
 async fn connect_small(stage: &Stage) -> Result<Client> {
-    let client = stage.connect(0, [0]).await?;
+    let cluster = stage.cluster();
+    let client = Client::builder()
+        .certs(Certs::new(cluster.certs_folder()))
+        .token(stage.token.as_str())
+        .region(cluster.spec().region_name(0))
+        .endpoint(cluster.spec().region_name(0), cluster.url(0))
+        .connect_timeout(SMALL_DEADLINE)
+        .build()
+        .await?;
     retry(async || wave::small_requests(&client).await).await?;
     Ok(client)
 }

@@ -17,8 +17,9 @@ const CLIENTS: usize = 32;
 
 pub(super) const SMALL_KEYSPACE: &str = "small";
 
-/// The deadline of the small client. It allows for an unoptimized node on a busy machine.
-const SMALL_DEADLINE: Duration = Duration::from_secs(10);
+/// The deadline and the connect timeout of the small client. The test prints its latency but does not check it, because the node may be
+/// unoptimized and the machine busy.
+pub(super) const SMALL_DEADLINE: Duration = Duration::from_secs(50);
 const SMALL_PAUSE: Duration = Duration::from_millis(20);
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(5);
