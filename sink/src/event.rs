@@ -105,18 +105,13 @@ pub(crate) fn id_after(restore: Option<Restore>, change: &Change) -> Uuid {
     }
 }
 
-/// The ID of a restore, as destinations see it.
-pub(crate) fn restore_name(restore: Restore) -> String {
-    format!("{:016x}", restore.id)
-}
-
 /// The attributes that every event has after a restore.
 pub(crate) fn restore_attributes(restore: Option<Restore>) -> Vec<(&'static str, String)> {
     let Some(restore) = restore else {
         return Vec::new();
     };
     vec![
-        ("restoreid", restore_name(restore)),
+        ("restoreid", restore.name()),
         ("restoredto", format_time(restore.to_ms)),
     ]
 }

@@ -1,7 +1,7 @@
 //! Moves a change stream away from a node that answers but has fallen behind, for example because it reaches no peer.
 //!
 //! A *probe* requests the next page from another node, without a wait. The stream discards the reply unless it shows progress, so a
-//! stall of the whole cluster moves nothing. `conformance/protocols.md` has the rule.
+//! stall of the whole cluster moves nothing. `client/conformance/protocols.md` has the rule.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -11,7 +11,6 @@ use tokio::time::sleep;
 
 use super::{PAUSE, Source, may_pass};
 use crate::connect::ConnectionOptions;
-use crate::event::restore_name;
 use crate::health::Dependency;
 
 /// How often a running sink checks whether a restore has begun.
@@ -44,6 +43,11 @@ impl Restore {
         })
     }
 
+    /// The ID, as destinations see it.
+    pub(crate) fn name(self) -> String {
+        format!("{:016x}", self.id)
+    }
+
     /// A node that lags behind can report an earlier restore, or an earlier state of the same restore.
     fn is_after(self, known: Restore) -> bool {
         self.id != known.id && (self.finished_ms == 0 || self.finished_ms > known.finished_ms)
@@ -58,14 +62,14 @@ impl Restore {
 
     /// Whether the operator lets a destination that was written from another cluster follow this restore.
     pub(crate) fn is_among(self, accepted: &[String]) -> bool {
-        accepted.contains(&restore_name(self))
+        accepted.contains(&self.name())
     }
 
     /// The sentence that tells how to accept this restore. A sink cannot tell an abandoned restore from an unrelated cluster.
     pub(crate) fn advice(self) -> String {
         format!(
             "If that was an abandoned restore of this keyspace, start `hansa-sink run` once with `--accept-restore {}`.",
-            restore_name(self)
+            self.name()
         )
     }
 

@@ -43,7 +43,7 @@ struct Newest {
 /// The marker that follows the mark `base`.
 pub(super) fn marker(base: &Mark, restore: Restore) -> anyhow::Result<Day> {
     let value = json!({
-        "restore_id": event::restore_name(restore),
+        "restore_id": restore.name(),
         "restored_to": format_time(restore.to_ms),
         "table_reached": base.time_ms.map(|it| format_time(it.unsigned_abs())),
     });

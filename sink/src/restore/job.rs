@@ -194,7 +194,9 @@ impl Job {
     /// as soon as no record is unfinished, so this must precede the end of the first job.
     pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<()> {
         for job in jobs {
-            if job.is_complete() && !predecessor::is_unrecorded(nodes, &job.target, &job.record.goal) {
+            if job.is_complete()
+                && !predecessor::is_unrecorded(nodes, &job.target, &job.record.goal)
+            {
                 continue;
             }
             let Some(restore) =
