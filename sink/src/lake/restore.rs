@@ -24,7 +24,6 @@ use super::columns::{DAY_MS, Day, POSITION};
 use super::mark::Mark;
 use super::table::Table;
 use crate::clock::format_time;
-use crate::event;
 use crate::follow::Restore;
 
 /// The columns that identify a row of the keyspace.
