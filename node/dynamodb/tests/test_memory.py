@@ -1,6 +1,7 @@
 """Requests that need more than the node's memory budget has."""
 
 from concurrent.futures import ThreadPoolExecutor
+from uuid import uuid4
 
 from nodes import eventually
 from support import item, read, values
@@ -56,3 +57,16 @@ def test_request_beyond_the_largest_charge_succeeds_on_an_idle_node(eu, other_ta
 
     eventually(send, "the batch")
     assert read(eu, other_table, key | item(r=24)) == items[24]
+
+
+def test_replay_of_the_largest_transaction_reports_all_its_items(eu, other_table, key):
+    puts = [{"Put": {"TableName": other_table, "Item": key | item(r=it, v=LARGE)}} for it in range(10)]
+    request = {"TransactItems": puts, "ClientRequestToken": str(uuid4()), "ReturnConsumedCapacity": "TOTAL"}
+    eu.transact_write_items(**request)
+
+    def reports_all_items():
+        [consumed] = eu.transact_write_items(**request)["ConsumedCapacity"]
+        # A transaction counts two units for every 4 KiB of an item.
+        return consumed["ReadCapacityUnits"] == 2 * 96 * len(puts)
+
+    eventually(reports_all_items, "the capacity of all items")

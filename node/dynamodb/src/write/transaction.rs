@@ -13,7 +13,7 @@ use super::{Change, Effect, Images, Mutation, Token, Writers};
 use crate::error::{Error, Result, ensure, invalid};
 use crate::item::Item;
 use crate::limits::TRANSACTION_BYTES_MAX;
-use crate::native::{Access, Native, at};
+use crate::native::{Access, Native, at, charge_write};
 use crate::streams::recording::Recording;
 use crate::table::{Address, Table};
 
@@ -270,8 +270,11 @@ impl Transaction {
     async fn replayed(&self, native: &Native) -> Outcome {
         let mut images = Vec::new();
         for Step { table, address, .. } in &self.steps {
-            let read = native.try_get(address, at(Level::Eventual)).await;
-            let value = read.ok().and_then(|it| it.value);
+            let read = native.get(address, at(Level::Eventual)).await;
+            let value = read
+                .ok()
+                .and_then(|it| it.value)
+                .filter(|it| charge_write(native.memory.as_deref(), &mut 0, it.len()).is_ok());
             let item = value.filter(|it| table.item_in(&address.key, &address.sort, it).is_ok());
             images.push(Images::replayed(item.unwrap_or_default()));
         }
