@@ -87,7 +87,8 @@ impl Edge {
             .filter(|it| *it != KeyspaceId::SYSTEM && !self.was_lost(*it))
             .map(|it| it.0)
             .collect();
-        if lost.is_empty() || !self.writes_format(FORMAT_5)? {
+        // A node without a quorum of all of its shards cannot confirm an older format, but must still be able to change the topology.
+        if lost.is_empty() || !matches!(self.writes_format(FORMAT_5), Ok(true)) {
             return Ok(());
         }
         let edit = |catalog: &mut Catalog| {

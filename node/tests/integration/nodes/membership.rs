@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use hansa_node::store::Engine;
 use hansa_node::unstable::Settings;
 use hansa_proto::v1::cluster_client::ClusterClient;
-use hansa_proto::v1::{ApplyTopologyRequest, Level, TopologyRequest};
+use hansa_proto::v1::{ApplyTopologyRequest, Level, StatusRequest, TopologyRequest};
 
 use crate::nodes::support::{Cluster, PATIENCE};
 
@@ -133,6 +133,41 @@ async fn every_node_names_the_node_that_keeps_the_cluster_at_format_1() {
         })
         .await;
     }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_lacks_a_quorum_purges_an_unavailable_keyspace_at_format_4() {
+    let mut cluster = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
+        for settings in all {
+            (settings.metrics_listen, settings.format_max) = (Some(settings.listen), Some(4));
+            for (name, first_region) in [("pair", 1), ("orders", 2)] {
+                let mut keyspace = settings.topology.keyspaces[0].clone();
+                name.clone_into(&mut keyspace.name);
+                keyspace.regions = keyspace.regions.split_off(first_region);
+                settings.topology.keyspaces.push(keyspace);
+            }
+        }
+    });
+    for node in 0..3 {
+        until_metric(&cluster, node, "hansa_notes_total", "\"configured\"", 1).await;
+    }
+    // Keyspace `orders` loses its only voter, and `pair` its quorum.
+    cluster.stop(2).await;
+    until(async || {
+        let mut admin = cluster.client(1).await.admin;
+        let status = admin.status(StatusRequest::default()).await.unwrap();
+        match status.into_inner().strong_available {
+            true => Err("node 1 still has all quorums"),
+            false => Ok(()),
+        }
+    })
+    .await;
+    let purge = ApplyTopologyRequest {
+        purge: vec!["orders".to_owned()],
+        ..setting(&["keyspaces.orders=none"])
+    };
+    until(async || apply(&cluster, 1, &purge).await).await;
     cluster.stop_all().await;
 }
 
