@@ -188,10 +188,10 @@ async fn a_site_waits_for_a_keyspace_that_is_purged_right_after_its_loss() {
             settings.topology.keyspaces.push(orders);
         }
     });
-    let mut shop = Shop::with_hub(hub, json!([{"may": ["upload"], "keyspace": "orders"}])).await;
     for node in 0..3 {
-        until_metric(&shop.hub, node, "hansa_notes_total", "\"configured\"", 1).await;
+        until_metric(&hub, node, "hansa_notes_total", "\"configured\"", 1).await;
     }
+    let mut shop = Shop::with_hub(hub, json!([{"may": ["upload"], "keyspace": "orders"}])).await;
     let mut site = shop.start_site(&[]).await;
     shop.settled().await;
     order(&mut site, "a", "lost").await;
