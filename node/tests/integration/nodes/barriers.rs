@@ -8,8 +8,8 @@ use hansa_proto::v1::indexes_request::Action;
 use hansa_proto::v1::{self, Level};
 
 use super::indexes::{create, manage};
-use super::membership::{apply, setting, until};
-use super::support::{Cluster, KEYSPACE};
+use super::membership::{apply, setting};
+use super::support::{Cluster, KEYSPACE, until};
 
 /// The nodes whose earlier weak writes the keyspace may lack, according to the first node.
 async fn awaited_for_weak_writes(cluster: &Cluster) -> Vec<String> {

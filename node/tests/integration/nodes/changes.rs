@@ -9,8 +9,8 @@ use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::{self, Level, TopologyRequest};
 use tonic::{Code, Status};
 
-use crate::nodes::membership::{apply, give_up, setting, until, until_metric};
-use crate::nodes::support::{Cluster, KEYSPACE};
+use crate::nodes::membership::{apply, give_up, setting, until_metric};
+use crate::nodes::support::{Cluster, KEYSPACE, until};
 
 /// Starts a cluster in which each node has its own region, except that the last node is in the first node's region. Those two nodes divide
 /// that region's shards between them.

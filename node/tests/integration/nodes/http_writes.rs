@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::nodes::membership::until;
-use crate::nodes::support::{Cluster, KEYSPACE, PATIENCE};
+use crate::nodes::support::{Cluster, KEYSPACE, PATIENCE, until};
 
 fn start(nodes: usize) -> Cluster {
     Cluster::start_with(nodes, Engine::Fjall, |all| {

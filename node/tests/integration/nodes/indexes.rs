@@ -8,8 +8,7 @@ use hansa_proto::v1::{self, Level};
 use tonic::{Code, Status};
 
 use super::files::{damage_value, text};
-use super::membership::until;
-use super::support::{Client, Cluster, KEYSPACE};
+use super::support::{Client, Cluster, KEYSPACE, until};
 
 const NAME: &str = "sorted";
 

@@ -5,8 +5,8 @@ use hansa_node::store::Engine;
 use hansa_node::unstable::Settings;
 use hansa_proto::v1::{self, ApplyTopologyRequest, Level};
 
-use crate::nodes::membership::{apply, until, until_metric};
-use crate::nodes::support::Cluster;
+use crate::nodes::membership::{apply, until_metric};
+use crate::nodes::support::{Cluster, until};
 
 const DRILL: &str = "drill";
 

@@ -1,26 +1,12 @@
 //! Tests of nodes that block a topology change, and of nodes that are *force-removed*: removed while they are down, with the loss of any
 //! writes that only they had. The *stored format* is the version of the on-disk layout, and topology changes require format 2.
 
-use std::time::{Duration, Instant};
-
 use hansa_node::store::Engine;
 use hansa_node::unstable::Settings;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::{ApplyTopologyRequest, Level, StatusRequest, TopologyRequest};
 
-use crate::nodes::support::{Cluster, PATIENCE};
-
-/// Polls until `look` succeeds. After the timeout, fails with the last error.
-pub(super) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
-    let begun = Instant::now();
-    loop {
-        match look().await {
-            Ok(found) => return found,
-            Err(seen) => assert!(begun.elapsed() < PATIENCE, "{seen:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
+use crate::nodes::support::{Cluster, until};
 
 /// Starts a cluster whose first three regions hold the keyspaces. Waits until all nodes have agreed on the first version of the cluster's
 /// metadata, which they derive from their topology files.

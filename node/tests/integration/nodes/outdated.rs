@@ -8,8 +8,7 @@ use tonic::{Response, Status};
 use tonic_types::StatusExt as _;
 
 use super::indexes::{manage, query};
-use super::membership::until;
-use super::support::{Client, Cluster, KEYSPACE};
+use super::support::{Client, Cluster, KEYSPACE, until};
 
 /// The reason of an error that has applied nothing, or `ok`.
 fn outcome<T>(result: Result<T, Status>) -> String {

@@ -4,12 +4,11 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use super::support::serve;
+use super::support::{serve, until};
 use hansa_node::store::{self, Engine, Options};
 use hansa_proto::v1::{Level, StatusRequest};
 
 use crate::nodes::extras::{LEVELS, serve_briefly};
-use crate::nodes::membership::until;
 use crate::nodes::support::{Cluster, PATIENCE, settings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,8 +8,8 @@ use hansa_node::store::Engine;
 use hansa_proto::v1::{self, Level};
 use tonic::Status;
 
-use super::membership::{until, until_metric};
-use super::support::{Client, Cluster, KEYSPACE, options};
+use super::membership::until_metric;
+use super::support::{Client, Cluster, KEYSPACE, options, until};
 
 /// Starts three regions. Nodes 0 and 3 divide the shards of the first region between them.
 fn start(format_max: Option<u8>) -> Cluster {

@@ -3,8 +3,7 @@
 use hansa_node::store::Engine;
 use hansa_proto::v1::{self, Level};
 
-use super::membership::until;
-use super::support::{Cluster, KEYSPACE};
+use super::support::{Cluster, KEYSPACE, until};
 
 fn strong() -> Option<v1::RequestOptions> {
     Some(v1::RequestOptions {

@@ -235,6 +235,18 @@ impl Cluster {
     }
 }
 
+/// Polls until `look` succeeds. After the timeout, fails with the last error.
+pub(crate) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
+    let begun = std::time::Instant::now();
+    loop {
+        match look().await {
+            Ok(found) => return found,
+            Err(seen) => assert!(begun.elapsed() < PATIENCE, "{seen:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 /// A client of one node.
 pub(crate) struct Client {
     pub(crate) kv: KvClient<Channel>,

@@ -8,8 +8,8 @@ use hansa_proto::v1::{self, ApplyTopologyRequest};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use crate::nodes::membership::{apply, until, until_metric};
-use crate::nodes::support::{Cluster, KEYSPACE};
+use crate::nodes::membership::{apply, until_metric};
+use crate::nodes::support::{Cluster, KEYSPACE, until};
 
 /// Starts three regions. Only the first stores `local` and the restricted keyspace `private`. The last is read-only for `copied`.
 async fn start() -> Cluster {

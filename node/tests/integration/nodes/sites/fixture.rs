@@ -18,8 +18,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
 
-use crate::nodes::membership::until;
-use crate::nodes::support::{Client, Cluster, PATIENCE, Running};
+use crate::nodes::support::{Client, Cluster, PATIENCE, Running, until};
 
 pub(super) struct Shop {
     pub(super) hub: Cluster,

@@ -11,8 +11,8 @@ use hansa_proto::v1::scan_row::Content;
 use serde_json::json;
 
 use super::fixture::{Shop, becomes};
-use crate::nodes::membership::{self, setting, until, until_metric};
-use crate::nodes::support::{Client, Cluster};
+use crate::nodes::membership::{self, setting, until_metric};
+use crate::nodes::support::{Client, Cluster, until};
 
 const SHARDS: u32 = 4;
 
