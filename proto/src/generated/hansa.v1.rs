@@ -4547,6 +4547,7 @@ pub struct NodeInfo {
     pub zone: ::prost::alloc::string::String,
 }
 /// A keyspace in the topology.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceInfo {
     #[prost(string, tag = "1")]
@@ -4605,6 +4606,7 @@ pub struct KeyspaceInfo {
     pub number: ::core::option::Option<u32>,
 }
 /// The restore of a keyspace in place of its predecessor, which is a keyspace of a lost cluster or a lost keyspace of this one.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceRestore {
     /// Random, and different for each restore. A resumed restore keeps it.
@@ -11143,6 +11145,7 @@ pub struct SitePrefix {
     pub prefix: ::prost::bytes::Bytes,
 }
 /// Identifies a hub's keyspace. Times are in Unix milliseconds.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HubKeyspace {
     /// Differs for each cluster, and for each keyspace that it has had under this name. Never 0.
@@ -11185,6 +11188,7 @@ pub struct EarlierHubRestore {
     pub finished_ms: u64,
 }
 /// The part of one keyspace that a site downloads or uploads.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceLink {
     /// The keyspace's name, which is the same at the hub and at the site.

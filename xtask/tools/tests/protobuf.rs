@@ -58,6 +58,10 @@ impl Package {
             // Released with these traits. prost does not derive them for a message that has a repeated message field.
             .type_attribute(".hansa.v1.Hello", "#[derive(Eq, Hash)]")
             .type_attribute(".hansa.v1.Error", "#[derive(Eq, Hash)]")
+            .type_attribute(".hansa.v1.KeyspaceInfo", "#[derive(Eq, Hash)]")
+            .type_attribute(".hansa.v1.KeyspaceRestore", "#[derive(Eq, Hash)]")
+            .type_attribute(".hansa.v1.KeyspaceLink", "#[derive(Eq, Hash)]")
+            .type_attribute(".hansa.v1.HubKeyspace", "#[derive(Eq, Hash)]")
             .out_dir(out)
             .compile_fds(descriptors)
             .unwrap();
