@@ -32,6 +32,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use clap::ValueEnum as _;
 use serde::Serialize;
 
 pub(crate) use self::plan::{Database, Distribution, LoadWith, Part, Plan, Workload};
@@ -44,9 +45,9 @@ use self::results::{Loaded, Restarted, Results};
 use self::rows::{Rows, stored_bytes};
 use self::server::Server;
 use self::slow_reads::SlowReads;
-use super::bars::Bar;
-use super::document::{Facts, VERSION, version_of};
+use super::document::{Facts, version_of};
 use super::machine;
+use super::parts::{Document, PartResults, name_of};
 
 /// How often a load or a copy reports its progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -60,21 +61,18 @@ const RESTART_REPEATED_MAX: Duration = Duration::from_secs(3);
 /// The probes need only this long on an idle server.
 const UNLOADED_SECONDS_MAX: f64 = 2.0;
 
-/// The output of `--json`.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Document {
-    version: u32,
-    facts: Facts,
+/// The figures of all data sets.
+#[derive(Debug, Serialize)]
+pub(crate) struct DataSets {
     plan: Plan,
     results: Vec<Results>,
-    /// The parts that failed or were cancelled, each with the reason.
-    pub(crate) not_measured: Vec<String>,
-    pub(crate) bars: Vec<Bar>,
+    /// The failures of the document, under the name that this benchmark has released.
+    not_measured: Vec<String>,
 }
 
-impl Document {
+impl PartResults for DataSets {
     /// Returns the summary table, and the parts that were not measured.
-    pub(crate) fn text(&self) -> String {
+    fn text(&self) -> String {
         let mut text = results::table(&self.results, self.plan.clients);
         for part in &self.not_measured {
             text += &format!("not measured: {part}\n");
@@ -89,7 +87,11 @@ impl Document {
 ///
 /// # Errors
 /// Fails if the run cannot begin. Later failures are listed in the document.
-pub(crate) async fn run(plan: Plan, command: String, print: &dyn Fn(&str)) -> Result<Document> {
+pub(crate) async fn run(
+    plan: Plan,
+    command: String,
+    print: &dyn Fn(&str),
+) -> Result<Document<DataSets>> {
     let mut facts = Facts::of_machine(command);
     for (database, program) in &plan.programs {
         for rows in &plan.rows {
@@ -103,7 +105,7 @@ pub(crate) async fn run(plan: Plan, command: String, print: &dyn Fn(&str)) -> Re
             print("hansa: this binary has no `cache` setting, and uses its fixed cache size");
         }
     }
-    let delayed: Vec<&str> = plan.delayed.iter().map(|part| part.name()).collect();
+    let delayed: Vec<String> = plan.delayed.iter().map(name_of).collect();
     print(&format!(
         "cache: {} MiB; read latency: {} ms during {}",
         plan.cache_mib,
@@ -117,7 +119,12 @@ pub(crate) async fn run(plan: Plan, command: String, print: &dyn Fn(&str)) -> Re
         .tempdir_in(&plan.folder)
         .with_context(|| format!("cannot create a directory in {}", plan.folder.display()))?;
     let reads = SlowReads::build(folder.path())?;
-    let (mut all, mut not_measured) = (Vec::new(), Vec::new());
+    let data_sets = DataSets {
+        plan: plan.clone(),
+        results: Vec::new(),
+        not_measured: Vec::new(),
+    };
+    let mut document = Document::with_results(facts, data_sets);
     for &count in &plan.rows {
         for (database, program) in &plan.programs {
             let mut data_set = DataSet {
@@ -129,20 +136,15 @@ pub(crate) async fn run(plan: Plan, command: String, print: &dyn Fn(&str)) -> Re
                     .with_reads(&reads),
                 results: Results::new(*database, count, stored_bytes(count, plan.value_bytes)),
             };
-            not_measured.extend(data_set.measure_parts(&mut limits).await);
+            data_set.measure_parts(&mut limits, &mut document).await;
             data_set.results.peak_memory_bytes = data_set.server.peak_memory_bytes();
             data_set.server.discard().await;
-            all.push(data_set.results);
+            document.results.results.push(data_set.results);
         }
     }
-    Ok(Document {
-        version: VERSION,
-        facts,
-        bars: targets::judge(&plan, &all),
-        plan,
-        results: all,
-        not_measured,
-    })
+    document.bars = targets::judge(&plan, &document.results.results);
+    document.results.not_measured.clone_from(&document.failures);
+    Ok(document)
 }
 
 /// One database at one size.
@@ -155,29 +157,25 @@ struct DataSet<'a> {
 }
 
 impl DataSet<'_> {
-    /// Runs the selected parts, and returns a description of each failure.
-    async fn measure_parts(&mut self, limits: &mut Limits) -> Vec<String> {
-        let mut failures = Vec::new();
-        for part in Part::ALL {
+    /// Runs the selected parts, and records their failures. The other parts need the load.
+    async fn measure_parts(&mut self, limits: &mut Limits, document: &mut Document<DataSets>) {
+        for &part in Part::value_variants() {
             if !self.plan.runs(part, self.server.database) {
                 continue;
             }
-            let Err(error) = limits.run(self.measure(part)).await else {
-                continue;
-            };
-            // If the server has exited, its log explains more than a client's error.
-            let error = self.server.check_alive().err().unwrap_or(error);
-            self.report(part.name(), &format!("not measured: {error:#}"));
-            failures.push(format!(
-                "{} {}: {error:#}",
-                self.results.label(),
-                part.name()
-            ));
-            if part == Part::Load {
+            let mut outcome = limits.run(self.measure(part)).await;
+            if outcome.is_err() {
+                // If the server has exited, its log explains more than a client's error.
+                outcome = self.server.check_alive().and(outcome);
+            }
+            if let Err(error) = &outcome {
+                self.report(&name_of(&part), &format!("not measured: {error:#}"));
+            }
+            let name = format!("{} {}", self.results.label(), name_of(&part));
+            if document.record(&name, outcome).is_none() && part == Part::Load {
                 break;
             }
         }
-        failures
     }
 
     async fn measure(&mut self, part: Part) -> Result<()> {

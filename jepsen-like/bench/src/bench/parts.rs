@@ -8,7 +8,7 @@ use super::bars::Bar;
 use super::document::{Facts, VERSION};
 
 /// The figures of a benchmark, with one field for each part. A part that did not run is empty.
-pub(crate) trait PartResults: Default + Serialize {
+pub(crate) trait PartResults: Serialize {
     /// The word that announces a part on standard error.
     const VERB: &'static str = "measuring";
 
@@ -16,7 +16,7 @@ pub(crate) trait PartResults: Default + Serialize {
 }
 
 /// The output of `--json`.
-#[derive(Debug, Default, Serialize)]
+#[derive(Debug, Serialize)]
 pub(crate) struct Document<R> {
     version: u32,
     pub(super) facts: Facts,
@@ -28,11 +28,20 @@ pub(crate) struct Document<R> {
 }
 
 impl<R: PartResults> Document<R> {
-    pub(super) fn new(facts: Facts) -> Self {
+    pub(super) fn new(facts: Facts) -> Self
+    where
+        R: Default,
+    {
+        Self::with_results(facts, R::default())
+    }
+
+    pub(super) fn with_results(facts: Facts, results: R) -> Self {
         Document {
             version: VERSION,
             facts,
-            ..Self::default()
+            results,
+            bars: Vec::new(),
+            failures: Vec::new(),
         }
     }
 
@@ -43,10 +52,10 @@ impl<R: PartResults> Document<R> {
         measure: impl AsyncFn(&mut Self, P) -> Result<()>,
     ) {
         for part in parts {
-            let value = part.to_possible_value().unwrap_or_default();
-            eprintln!("{}: {}", R::VERB, value.get_name());
+            let name = name_of(part);
+            eprintln!("{}: {name}", R::VERB);
             let outcome = measure(self, *part).await;
-            self.record(value.get_name(), outcome);
+            self.record(&name, outcome);
         }
     }
 
@@ -66,6 +75,12 @@ impl<R: PartResults> Document<R> {
         let record = |error: anyhow::Error| self.failures.push(format!("{name}: {error:#}"));
         outcome.map_err(record).ok()
     }
+}
+
+/// Returns the name that a part has on the command line.
+pub(super) fn name_of(part: &impl ValueEnum) -> String {
+    let value = part.to_possible_value().unwrap_or_default();
+    value.get_name().to_owned()
 }
 
 /// Returns the named parts in the order of their declaration, or all parts if none is named.

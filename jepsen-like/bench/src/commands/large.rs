@@ -14,6 +14,7 @@ use crate::bench::keys::KEYS_MAX;
 use crate::bench::large::{
     self, Database, Distribution, LoadWith, PARTITION_ROWS, Part, Plan, Workload,
 };
+use crate::bench::parts::PartResults as _;
 
 /// The smallest cache that MongoDB accepts.
 pub(super) const MONGODB_CACHE_MIB_MIN: u64 = 256;
@@ -112,12 +113,12 @@ pub fn large(args: &LargeArgs) -> Result<bool> {
     };
     let runtime = single_threaded_runtime()?;
     let document = runtime.block_on(large::run(plan, command(), &print))?;
-    let text = document.text();
+    let text = document.results.text();
     if args.json {
         eprint!("{}", text_with_bars(&text, &document.bars));
     }
     let none_missed = print_results(args.json, &document, &text, &document.bars)?;
-    Ok(none_missed && document.not_measured.is_empty())
+    Ok(none_missed && document.failures.is_empty())
 }
 
 impl LargeArgs {

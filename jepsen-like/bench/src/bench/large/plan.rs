@@ -27,7 +27,7 @@ impl Database {
     }
 }
 
-/// A group of measurements on one data set.
+/// A group of measurements on one data set. The parts run in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Part {
@@ -41,27 +41,6 @@ pub(crate) enum Part {
     Ycsb,
     /// The copy rate of a new replica; Hansa only.
     Copy,
-}
-
-impl Part {
-    /// All parts, in the order in which they run.
-    pub(super) const ALL: [Part; 5] = [
-        Part::Load,
-        Part::Restart,
-        Part::Gets,
-        Part::Ycsb,
-        Part::Copy,
-    ];
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Part::Load => "load",
-            Part::Restart => "restart",
-            Part::Gets => "gets",
-            Part::Ycsb => "ycsb",
-            Part::Copy => "copy",
-        }
-    }
 }
 
 /// A YCSB workload.
