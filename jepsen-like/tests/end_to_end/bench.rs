@@ -372,6 +372,16 @@ fn large_measures_every_part_and_deletes_its_data() {
     for part in ["load", "restart", "copy"] {
         assert!(results[part]["seconds"].as_f64().unwrap() > 0.0, "{part}");
     }
+    let copy = &results["copy"];
+    assert!(copy["vote_seconds"].as_f64().unwrap() <= copy["seconds"].as_f64().unwrap());
+    assert_eq!(copy["has_history"], true, "{copy}");
+    // The history holds each value once more, and the rest of the store holds the rows.
+    let bytes = |field: &str| results["load"][field].as_u64().unwrap();
+    assert!(bytes("history_bytes") >= 500_000, "{results}");
+    assert!(
+        bytes("disk_bytes") >= bytes("history_bytes") + 500_000,
+        "{results}"
+    );
     // The node's reads pass through the library that delays them.
     assert!(results["restart"]["reads"]["calls"].as_u64().unwrap() > 0);
     assert_eq!(results["probed"]["clients"], 4);

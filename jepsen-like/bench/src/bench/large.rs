@@ -9,7 +9,7 @@
 //! - `plan.rs` and `limits.rs`: the parameters of a run, and its limits on time and disk space.
 //! - `rows.rs`: the keys and values.
 //! - `slow_reads.rs`: the injected read latency.
-//! - `server.rs`: the server processes.
+//! - `server.rs`: the server processes. `server/copy.rs` adds a replica.
 //! - `connection.rs`, `mongo.rs` and `bson.rs`: the requests.
 //! - `clients.rs`: the load and the workloads.
 //! - `results.rs` and `targets.rs`: the output.
@@ -135,6 +135,7 @@ pub(crate) async fn run(
                     .with_history(plan.history_mib)
                     .with_reads(&reads),
                 results: Results::new(*database, count, stored_bytes(count, plan.value_bytes)),
+                loading_at: None,
             };
             data_set.measure_parts(&mut limits, &mut document).await;
             data_set.results.peak_memory_bytes = data_set.server.peak_memory_bytes();
@@ -154,6 +155,8 @@ struct DataSet<'a> {
     rows: Rows,
     server: Server<'a>,
     results: Results,
+    /// The middle of the load, once it has finished.
+    loading_at: Option<Instant>,
 }
 
 impl DataSet<'_> {
@@ -207,6 +210,7 @@ impl DataSet<'_> {
         })
         .await?;
         let took = began.elapsed();
+        self.loading_at = Some(began + took / 2);
         let generator_cpu = machine::cpu_of_thread().saturating_sub(cpu_before);
 
         let settle = self.server.settle((took / 10).clamp(QUIET_MIN, QUIET_MAX));
@@ -221,6 +225,7 @@ impl DataSet<'_> {
             settle_seconds: settled.as_secs_f64(),
             written_bytes: server::written_by_exited_servers()?.saturating_sub(written_before),
             disk_bytes: self.server.disk_bytes(),
+            history_bytes: self.server.history_bytes(),
             peak_memory_bytes: self.server.peak_memory_bytes(),
             generator_busy: generator_cpu.as_secs_f64() / took.as_secs_f64(),
         };
@@ -317,7 +322,8 @@ impl DataSet<'_> {
     async fn copy(&mut self) -> Result<()> {
         check_space(self.plan, self.server.database, self.rows.count)?;
         let (print, label) = (self.print, self.results.label());
-        let copied = with_progress(self.server.copy_to_new_replica(), |seconds| {
+        let loading_at = self.loading_at.context("the rows were not loaded")?;
+        let copied = with_progress(self.server.copy_to_new_replica(loading_at), |seconds| {
             print(&format!("{label} copy: still running after {seconds} s"));
         })
         .await?;

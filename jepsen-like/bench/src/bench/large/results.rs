@@ -51,6 +51,8 @@ pub(super) struct Loaded {
     /// The bytes written to the disk, from the server's start until it had stopped.
     pub(super) written_bytes: u64,
     pub(super) disk_bytes: u64,
+    /// The part of `disk_bytes` that holds Hansa's change history.
+    pub(super) history_bytes: Option<u64>,
     pub(super) peak_memory_bytes: u64,
     /// The share of one core that the generator used.
     pub(super) generator_busy: f64,
@@ -65,12 +67,18 @@ pub(super) struct Restarted {
 
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Copied {
-    /// The time until the new replica has stored the rows and the change history.
+    /// The time until the new replica votes and has received the change history.
     pub(super) seconds: f64,
+    /// The time until the new replica votes.
+    pub(super) vote_seconds: f64,
     /// The time until the new replica has received the last page of rows. `None` if some shards arrived as log entries instead.
     pub(super) rows_seconds: Option<f64>,
-    /// The reads of both nodes.
+    /// Whether the new replica's change history reaches back to the middle of the load.
+    pub(super) has_history: bool,
+    /// The reads of both nodes during `seconds`.
     pub(super) reads: Reads,
+    /// The reads of both nodes during `vote_seconds`.
+    pub(super) vote_reads: Reads,
     /// The disk space of the new replica.
     pub(super) disk_bytes: u64,
     /// The highest resident memory of the new replica.
@@ -149,8 +157,19 @@ impl Results {
         self.probed.as_ref()?.probe_p50_ms(probe)
     }
 
-    pub(super) fn copy_mb_per_second(&self) -> Option<f64> {
-        Some(self.stored_bytes as f64 / 1e6 / self.copy?.seconds)
+    pub(super) fn ycsb_rate(&self, workload: Workload, distribution: Distribution) -> Option<f64> {
+        let mut all = self.ycsb.iter();
+        let found = all.find(|it| it.workload == workload && it.distribution == distribution);
+        Some(found?.per_second)
+    }
+
+    pub(super) fn vote_mb_per_second(&self) -> Option<f64> {
+        Some(self.stored_bytes as f64 / 1e6 / self.copy?.vote_seconds)
+    }
+
+    fn history_mb_per_second(&self) -> Option<f64> {
+        let seconds = self.copy.filter(|it| it.has_history)?.seconds;
+        Some(self.stored_bytes as f64 / 1e6 / seconds)
     }
 
     fn row_copy_mb_per_second(&self) -> Option<f64> {
@@ -164,6 +183,15 @@ impl Results {
     /// Returns the name and value of each line of the summary table.
     fn figures(&self, clients: usize) -> Vec<(String, Option<f64>)> {
         let disk_mb = self.load.map(|it| it.disk_bytes as f64 / 1e6);
+        let history_mb = self
+            .load
+            .and_then(|it| Some(it.history_bytes? as f64 / 1e6));
+        let rest_mb = disk_mb.map(|it| it - history_mb.unwrap_or(0.0));
+        let rest_mb =
+            rest_mb.filter(|_| history_mb.is_some() || self.database == Database::Mongodb);
+        let per_byte = |reads: Reads| reads.bytes as f64 / self.stored_bytes as f64;
+        let vote_reads = self.copy.map(|it| per_byte(it.vote_reads));
+        let all_reads = self.copy.map(|it| per_byte(it.reads));
         let all_clients = format!("Random gets a second, {clients} clients");
         let reads_per_get = self.all_clients.as_ref().map(|it| it.reads_per_op);
         let blocking = self.probed.as_ref().and_then(|it| it.blocking_reads);
@@ -171,6 +199,8 @@ impl Results {
             ("Load time, s", self.load_seconds()),
             ("Bytes written per byte stored", self.write_amplification()),
             ("Disk space, MB", disk_mb),
+            ("Of that, change history, MB", history_mb),
+            ("Disk space without the history, MB", rest_mb),
             ("Restart, s", self.restart_seconds()),
             ("Random gets a second, 1 client", self.one_client_rate()),
             (all_clients.as_str(), self.all_clients_rate()),
@@ -181,7 +211,16 @@ impl Results {
             ("Strong put p50 unloaded, ms", self.unloaded_ms(STRONG_PUT)),
             ("Strong put p50 under load, ms", self.loaded_ms(STRONG_PUT)),
             ("Blocking reads under load", blocking),
-            ("Copy to a new replica, MB/s", self.copy_mb_per_second()),
+            (
+                "Copy until the replica votes, MB/s",
+                self.vote_mb_per_second(),
+            ),
+            ("Bytes read per byte stored until then", vote_reads),
+            (
+                "Copy until it has the history, MB/s",
+                self.history_mb_per_second(),
+            ),
+            ("Bytes read per byte stored in all", all_reads),
             (
                 "Copy of the rows alone, MB/s",
                 self.row_copy_mb_per_second(),
@@ -224,10 +263,17 @@ impl Copied {
         let rows = self.rows_seconds.map_or_else(String::new, |it| {
             format!(", of which {it:.2} s for the rows")
         });
+        let history = match self.has_history {
+            true => "the change history",
+            false => "only a part of the change history",
+        };
         format!(
-            "{:.2} s ({:.1} MB/s){rows}, {}; the new replica has {:.0} MB on disk and a peak memory of {:.0} MiB",
+            "the new replica votes after {:.2} s ({:.1} MB/s){rows}, and {}; it has {history} after {:.2} s and {}, \
+             with {:.0} MB on disk and a peak memory of {:.0} MiB",
+            self.vote_seconds,
+            stored_bytes as f64 / 1e6 / self.vote_seconds,
+            reads_text(self.vote_reads),
             self.seconds,
-            stored_bytes as f64 / 1e6 / self.seconds,
             reads_text(self.reads),
             self.disk_bytes as f64 / 1e6,
             self.peak_memory_bytes as f64 / MIB,

@@ -1,5 +1,7 @@
 //! Starts, observes and stops the server that holds one data set.
 
+mod copy;
+
 use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
@@ -7,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use hansa_client::admin::ApplyTopologyRequest;
-use hansa_client::{Admin, Client, Consistency, DEADLINE_MAX};
+use hansa_client::{Client, Consistency, DEADLINE_MAX};
 use hansa_jepsen_cluster::cluster::process::{Process, Termination, mortal};
 use hansa_jepsen_cluster::cluster::{Addresses, Ports, data};
 use tempfile::TempDir;
@@ -19,7 +20,6 @@ use tokio::time::sleep;
 use super::connection::{Connection, KEYSPACE};
 use super::mongo;
 use super::plan::Database;
-use super::results::Copied;
 use super::slow_reads::SlowReads;
 use crate::bench::machine;
 
@@ -31,18 +31,14 @@ const REPLICA: usize = 1;
 const PATIENCE: Duration = Duration::from_secs(600);
 /// The pause between attempts to reach a starting server, which is the resolution of the restart time.
 const POLL_START: Duration = Duration::from_millis(2);
-const POLL_COPY: Duration = Duration::from_millis(20);
 /// A server that writes less than this has finished its compactions.
 const QUIET_BYTES_PER_SECOND: f64 = 1e6;
 /// The number of log lines that an error shows.
 const LOG_LINES: usize = 5;
 /// The metric that counts the disk reads on Hansa's driver thread.
 const BLOCKING_READS: &str = "hansa_driver_blocking_reads_total";
-/// The metric that counts internal events, and the label of a shard whose last page of rows has arrived.
-const NOTES: &str = "hansa_notes_total";
-const ROWS_COPIED: &str = "note=\"snapshot_taken\"";
-/// The pause between reads of the new replica's metrics, which is the resolution of the time for the rows.
-const POLL_ROWS: Duration = Duration::from_millis(200);
+/// The directories of a Hansa store that hold the replication logs: the journal, and the tree of the column family `Log`.
+const HISTORY_FOLDERS: [&str; 2] = ["store/current/db/journal", "store/current/db/keyspaces/4"];
 /// The shards of the keyspace, which is Hansa's default.
 const SHARDS: u16 = 64;
 
@@ -203,48 +199,6 @@ impl<'a> Server<'a> {
         Ok(connections)
     }
 
-    /// Adds a second Hansa node as a replica, without a rate limit, and waits until it has copied all shards.
-    pub(super) async fn copy_to_new_replica(&mut self) -> Result<Copied> {
-        self.spawn(REPLICA)?;
-        self.wait_for_port(REPLICA).await?;
-        let admin = Admin::connect_with(&self.url(), None, DEADLINE_MAX).await?;
-        let request = ApplyTopologyRequest {
-            file: self.topology(REPLICA + 1),
-            max_rate: u64::MAX,
-            ..ApplyTopologyRequest::default()
-        };
-        let reads_before = self.reads()?.total()?;
-        let began = Instant::now();
-        let version = admin.apply_topology(request).await?.configuration_version;
-        let (mut shards, mut rows_took, mut polled) = (0.0, Duration::ZERO, began);
-        loop {
-            let topology = admin.topology().await?;
-            let is_copying = topology.moving.is_some_and(|it| it.stage == "learning");
-            let is_done = topology.configuration_version >= version && !is_copying;
-            if is_done || polled.elapsed() >= POLL_ROWS {
-                polled = Instant::now();
-                match self.shards_with_rows().await {
-                    Ok(now) if now > shards => (shards, rows_took) = (now, began.elapsed()),
-                    Err(error) if is_done => return Err(error),
-                    // A joining node restarts its listeners when it learns the cluster's configuration.
-                    Ok(_) | Err(_) => {}
-                }
-            }
-            if is_done {
-                break;
-            }
-            self.check_alive()?;
-            sleep(POLL_COPY).await;
-        }
-        Ok(Copied {
-            seconds: began.elapsed().as_secs_f64(),
-            rows_seconds: (shards >= f64::from(SHARDS)).then_some(rows_took.as_secs_f64()),
-            reads: self.reads()?.since(reads_before)?,
-            disk_bytes: data::bytes(&self.data(REPLICA)),
-            peak_memory_bytes: peak_memory_of(self.id(REPLICA)?)?,
-        })
-    }
-
     /// Returns the highest resident memory of any run of the first node.
     pub(super) fn peak_memory_bytes(&self) -> u64 {
         let current = self.id(FIRST).and_then(peak_memory_of);
@@ -253,6 +207,17 @@ impl<'a> Server<'a> {
 
     pub(super) fn disk_bytes(&self) -> u64 {
         data::bytes(&self.data(FIRST))
+    }
+
+    /// Returns the part of the disk space that holds the change history, or `None` if the store does not have that layout.
+    ///
+    /// The server must have stopped cleanly, because the journal otherwise also holds the rows that are not flushed yet.
+    pub(super) fn history_bytes(&self) -> Option<u64> {
+        let folders = HISTORY_FOLDERS.map(|it| self.data(FIRST).join(it));
+        let sizes = folders
+            .iter()
+            .map(|it| it.is_dir().then(|| data::bytes(it)));
+        sizes.sum()
     }
 
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
@@ -283,14 +248,6 @@ impl<'a> Server<'a> {
             return Ok(None);
         }
         Ok(sum_of_samples(&self.metrics(FIRST).await?, BLOCKING_READS))
-    }
-
-    /// Returns the number of shards whose last page of rows the new replica has received.
-    async fn shards_with_rows(&self) -> Result<f64> {
-        let metrics = self.metrics(REPLICA).await?;
-        let line = metrics.lines().find(|it| it.contains(ROWS_COPIED));
-        line.and_then(|it| sum_of_samples(it, NOTES))
-            .with_context(|| format!("the new replica has no metric {NOTES} with {ROWS_COPIED}"))
     }
 
     async fn metrics(&self, node: usize) -> Result<String> {

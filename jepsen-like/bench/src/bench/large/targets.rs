@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use hansa_jepsen_cluster::unstable::MEMORY_ABOVE_CACHE_MIB;
 
-use super::plan::{Database, Part, Plan};
+use super::plan::{Database, Part, Plan, Workload};
 use super::results::{CACHED_GET, Results, STRONG_GET, STRONG_PUT};
 use crate::bench::bars::{Bar, MS, Threshold, Verdict};
 
 /// The size for which the targets are stated.
 const TARGET_ROWS: u64 = 2_000_000;
-/// The rate at which a new replica must copy, in MB/s.
-pub(in crate::bench) const COPY_MB_PER_SECOND_MIN: f64 = 100.0;
+/// The rate at which a new replica must copy until it votes, in MB/s.
+pub(in crate::bench) const COPY_MB_PER_SECOND_MIN: f64 = 150.0;
+/// The rate of short scans (YCSB workload E), relative to MongoDB.
+const SCANS_PER_MONGODB_MIN: f64 = 1.5;
 
 const TIMES: &str = "times";
 
@@ -89,11 +91,20 @@ pub(super) fn judge(plan: &Plan, all: &[Results]) -> Vec<Bar> {
             (
                 "copy rate of a new replica",
                 Threshold::at_least(COPY_MB_PER_SECOND_MIN, "MB/s"),
-                hansa.copy_mb_per_second(),
+                hansa.vote_mb_per_second(),
             ),
         ];
         for (name, threshold, measured) in at_target_size {
             add(name, threshold, measured, rows == TARGET_ROWS);
+        }
+        for &distribution in &plan.distributions {
+            let rate = |results: &Results| results.ycsb_rate(Workload::E, distribution);
+            add(
+                &format!("YCSB E {}, relative to MongoDB", distribution.name()),
+                Threshold::at_least(SCANS_PER_MONGODB_MIN, TIMES),
+                ratio(rate(hansa), mongodb.and_then(rate)),
+                rows == TARGET_ROWS && plan.delayed.contains(&Part::Ycsb),
+            );
         }
         add(
             "restart time, relative to a tenth of the rows",
@@ -116,8 +127,8 @@ pub(super) fn judge(plan: &Plan, all: &[Results]) -> Vec<Bar> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::LoadWith;
-    use super::super::results::{Loaded, Restarted};
+    use super::super::plan::{Distribution, LoadWith};
+    use super::super::results::{Copied, Loaded, Measurement, Restarted};
     use super::super::slow_reads::Reads;
     use super::*;
 
@@ -185,5 +196,48 @@ mod tests {
             ..plan()
         };
         assert!(decided(&larger_cache, &all).is_empty());
+    }
+
+    #[test]
+    fn copy_is_judged_until_the_vote_and_scans_against_mongodb() {
+        let with_scans = |database, per_second| Results {
+            ycsb: vec![Measurement {
+                workload: Workload::E,
+                distribution: Distribution::Zipfian,
+                clients: 32,
+                per_second,
+                operations: Vec::new(),
+                probes: Vec::new(),
+                reads_per_op: 0.0,
+                read_bytes_per_op: 0.0,
+                blocking_reads: None,
+                written_bytes: 0,
+                server_cpu_us_per_op: 0.0,
+                generator_busy: 0.0,
+            }],
+            ..Results::new(database, TARGET_ROWS, 1000 * TARGET_ROWS)
+        };
+        let mut hansa = with_scans(Database::Hansa, 1400.0);
+        hansa.copy = Some(Copied {
+            seconds: 100.0,
+            vote_seconds: 10.0,
+            rows_seconds: None,
+            has_history: true,
+            reads: Reads::default(),
+            vote_reads: Reads::default(),
+            disk_bytes: 0,
+            peak_memory_bytes: 0,
+        });
+        let plan = Plan {
+            delayed: vec![Part::Gets, Part::Ycsb],
+            distributions: vec![Distribution::Uniform, Distribution::Zipfian],
+            ..plan()
+        };
+        let expected = [
+            "met       2000000 rows: copy rate of a new replica >= 150.00 MB/s: 200.00 MB/s, 50.00 to spare",
+            "MISSED    2000000 rows: YCSB E zipfian, relative to MongoDB >= 1.50 times: 1.40 times, by 0.10",
+        ];
+        let all = [hansa, with_scans(Database::Mongodb, 1000.0)];
+        assert_eq!(decided(&plan, &all), expected);
     }
 }
