@@ -176,7 +176,7 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Indexes(Box<commands::indexes::IndexesArgs>),
-    /// Measure the latency, throughput and fairness of the DynamoDB endpoint, and compare its throughput with dynalite.
+    /// Measure the latency, throughput and fairness of the DynamoDB endpoint, and compare its throughput with dynalite and the native API.
     ///
     /// Exits with code 1 if a performance target is missed.
     Dynamodb(commands::dynamodb::DynamodbArgs),

@@ -452,3 +452,16 @@ fn transactions_are_measured_in_every_region() {
     let sold = |field: &str| json["sale"]["sell_out"][field].as_u64().unwrap();
     assert_eq!(sold("orders"), sold("units"));
 }
+
+#[test]
+fn get_item_is_compared_with_the_native_get() {
+    let json = json_of("bench dynamodb --parts native --rounds 1 --clients 2", &[]);
+    assert_eq!(json["failures"], serde_json::json!([]));
+    for api in ["get_item", "native_get"] {
+        for figure in ["per_second", "server_cpu_us"] {
+            let value = json["native"][api][0][figure].as_f64().unwrap();
+            assert!(value > 0.0, "{api} {figure}: {json}");
+        }
+    }
+    assert_eq!(json["bars"].as_array().unwrap().len(), 2);
+}

@@ -2,6 +2,7 @@
 
 mod hot;
 mod latency;
+mod native;
 mod throughput;
 
 use std::path::PathBuf;
@@ -10,11 +11,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use hansa_jepsen_cluster::target::Target as _;
-use hansa_jepsen_cluster::unstable::dynamodb::start;
+use hansa_jepsen_cluster::unstable::dynamodb::{keyspace, start};
 use serde::Serialize;
+use tokio::runtime::Handle;
 
 use self::hot::Contest;
 use self::latency::Latency;
+use self::native::Comparison;
 use super::document::Facts;
 use super::parts::{Document, PartResults};
 use super::peer::Setup;
@@ -27,6 +30,8 @@ pub(crate) enum Part {
     Latency,
     /// GetItem and PutItem per second on one node, compared with dynalite.
     Throughput,
+    /// GetItem per second on one node, compared with the native get.
+    Native,
     /// The updates per second of one item, and each region's share.
     Hot,
 }
@@ -46,6 +51,7 @@ pub(crate) struct Plan {
 pub(crate) struct Results {
     latency: Vec<Latency>,
     throughput: Option<turns::Document>,
+    native: Option<Comparison>,
     hot: Vec<Contest>,
 }
 
@@ -54,17 +60,28 @@ impl PartResults for Results {
         let mut text = String::new();
         text.extend(self.latency.iter().map(Latency::line));
         text.extend(self.throughput.iter().map(turns::Document::text));
+        text.extend(self.native.iter().map(Comparison::text));
         text.extend(self.hot.iter().map(Contest::line));
         text
     }
 }
 
 impl Document<Results> {
-    async fn measure_part(&mut self, part: Part, setup: &Setup, plan: &Plan) -> Result<()> {
+    async fn measure_part(
+        &mut self,
+        part: Part,
+        setup: &Setup,
+        plan: &Plan,
+        generator: &Handle,
+    ) -> Result<()> {
         let (mut spec, mut keyspaces) = (setup.spec(), String::new());
         match part {
             Part::Latency => keyspaces = latency::keyspaces(&spec),
             Part::Throughput => spec.layout.regions = 1,
+            Part::Native => {
+                spec.layout.regions = 1;
+                keyspaces = keyspace(&spec, native::KEYSPACE);
+            }
             Part::Hot => {}
         }
         let (target, nodes) = start(spec.clone(), &keyspaces).await?;
@@ -79,6 +96,11 @@ impl Document<Results> {
                 let facts = self.facts.clone();
                 self.results.throughput = Some(turns::Document::new(facts, rounds));
             }
+            Part::Native => {
+                let comparison = native::measure(&target, nodes[0], plan, generator).await?;
+                self.bars.extend(comparison.bars());
+                self.results.native = Some(comparison);
+            }
             Part::Hot => {
                 let contests = hot::measure(&spec, &nodes, plan.time).await?;
                 self.bars.extend(contests.iter().flat_map(Contest::bars));
@@ -92,10 +114,15 @@ impl Document<Results> {
 }
 
 /// Runs the selected parts.
-pub(crate) async fn measure(setup: &Setup, facts: Facts, plan: &Plan) -> Document<Results> {
+pub(crate) async fn measure(
+    setup: &Setup,
+    facts: Facts,
+    plan: &Plan,
+    generator: &Handle,
+) -> Document<Results> {
     let mut document = Document::<Results>::new(facts);
     let run = document.run(&plan.parts, async |document, part| {
-        document.measure_part(part, setup, plan).await
+        document.measure_part(part, setup, plan, generator).await
     });
     run.await;
     document

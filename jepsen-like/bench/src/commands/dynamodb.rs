@@ -23,10 +23,10 @@ pub struct DynamodbArgs {
     /// Number of latency samples for each request and region.
     #[arg(long, default_value_t = 25, value_parser = clap::value_parser!(u16).range(1..=1000))]
     samples: u16,
-    /// Number of one-second rounds of each load of the part `throughput`.
+    /// Number of one-second rounds of each load of the parts `throughput` and `native`.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// Number of clients in the part `throughput`.
+    /// Number of clients in the parts `throughput` and `native`.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=512))]
     clients: u16,
     /// Duration of each load of the part `hot`, in seconds.
@@ -52,6 +52,9 @@ pub fn dynamodb(args: &DynamodbArgs) -> Result<bool> {
         clients: args.clients.into(),
         time: Duration::from_secs(args.time),
     };
-    let document = run_measurement(|_| async { Ok(measure(&setup, facts, &plan).await) })?;
+    let document =
+        run_measurement(
+            |generator| async move { Ok(measure(&setup, facts, &plan, &generator).await) },
+        )?;
     print_parts(args.common.json, &document)
 }
