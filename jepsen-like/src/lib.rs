@@ -30,7 +30,7 @@ pub mod commands {
         transactions, versions,
     };
     #[doc(hidden)]
-    pub use hansa_jepsen_bench::commands::{dynamodb, regional, tune};
+    pub use hansa_jepsen_bench::commands::{dynamodb, idle, regional, tune};
     pub use hansa_jepsen_check::commands::{check, export};
     pub use hansa_jepsen_cluster::commands::{features, run};
     pub use hansa_jepsen_sim::commands::{Seeds, matrix, model, planned, sim};

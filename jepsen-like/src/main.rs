@@ -152,6 +152,8 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Age(commands::age::AgeArgs),
+    /// Measure the CPU time of a cluster that is idle, and of one that serves few strong operations.
+    Idle(commands::idle::IdleArgs),
     /// Measure the overhead of TLS, access rules and encryption.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -217,6 +219,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
         Some(Part::Tune(args)) => commands::tune::tune(&args),
         Some(Part::Versions(args)) => commands::versions::versions(&args),
         Some(Part::Age(args)) => commands::age::age(&args),
+        Some(Part::Idle(args)) => commands::idle::idle(&args),
         Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
         None => commands::bench::bench(args),
     }

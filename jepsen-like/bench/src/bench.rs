@@ -33,6 +33,7 @@
 //! - [`grow`]: the cost of rebalancing.
 //! - [`space`]: disk usage.
 //! - `large.rs`: data that is larger than the cache, compared with MongoDB. It has its own servers and clients.
+//! - `idle.rs`: the CPU time of a cluster that is idle or nearly idle.
 //! - [`age`]: the overhead of many restarts and deletions.
 //! - [`security`]: the cost of TLS, access rules and encryption.
 //! - [`streams`]: change stream latency and replay rate.
@@ -64,6 +65,7 @@ pub(crate) mod dynamodb;
 mod figures;
 pub mod gaps;
 pub mod grow;
+pub(crate) mod idle;
 pub(crate) mod indexes;
 mod json_values;
 pub mod keys;

@@ -11,6 +11,8 @@ pub mod cut;
 #[doc(hidden)]
 pub mod dynamodb;
 pub mod grow;
+#[doc(hidden)]
+pub mod idle;
 pub mod indexes;
 pub mod large;
 #[doc(hidden)]

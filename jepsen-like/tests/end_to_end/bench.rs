@@ -465,3 +465,16 @@ fn get_item_is_compared_with_the_native_get() {
     }
     assert_eq!(json["bars"].as_array().unwrap().len(), 2);
 }
+
+#[test]
+fn cpu_time_is_measured_without_and_with_a_light_load() {
+    let json = json_of(
+        "bench idle --parts idle,puts --rate 30 --keys 90 --time 1 --warm-up 0",
+        &[],
+    );
+    assert_eq!(json["failures"], serde_json::json!([]));
+    let (idle, puts) = (&json["usage"][0], &json["usage"][1]);
+    assert_eq!(idle["part"], "idle");
+    assert_eq!(idle["per_second"], 0.0);
+    assert!(puts["cpu_percent"].as_f64().unwrap() > 0.0, "{json}");
+}
