@@ -29,6 +29,9 @@ const KEPT_BYTES: usize = 1 << 20;
 /// A gRPC message follows a flag for compression and its length.
 const FRAME_HEADER_BYTES: usize = 5;
 
+/// The errors with which the DynamoDB endpoint denies access.
+const DENIALS: [&str; 3] = ["AccessDenied", "InvalidSignature", "UnrecognizedClient"];
+
 /// The only call that reports errors in its messages.
 const PIPE: &str = "/hansa.v1.Kv/Pipe";
 
@@ -58,6 +61,8 @@ pub(super) enum Outcome {
     /// The client is meant to retry, usually because the node is overloaded.
     Retryable(String),
     Rejected(String),
+    /// The credentials or the permissions were not sufficient, so the node may not have looked at the request.
+    Denied(String),
     /// The connection broke before the reply.
     Broken(String),
     /// An internal error, or no reply in time.
@@ -74,6 +79,7 @@ impl Outcome {
             Code::Ok | Code::Cancelled | Code::Unknown | Code::Internal | Code::DataLoss => {
                 Outcome::Fault(text)
             }
+            Code::Unauthenticated | Code::PermissionDenied => Outcome::Denied(text),
             _ => Outcome::Rejected(text),
         }
     }
@@ -99,6 +105,8 @@ impl Outcome {
         let text = format!("{:.300}", failure.to_string().trim_end());
         match status {
             _ if is_retryable => Outcome::Retryable(text),
+            401 | 403 => Outcome::Denied(text),
+            400 if DENIALS.iter().any(|it| failure.has_type(it)) => Outcome::Denied(text),
             400..500 => Outcome::Rejected(text),
             _ => Outcome::Fault(text),
         }
@@ -109,6 +117,7 @@ impl Outcome {
             Outcome::Success(_) => "the request succeeded",
             Outcome::Retryable(it)
             | Outcome::Rejected(it)
+            | Outcome::Denied(it)
             | Outcome::Broken(it)
             | Outcome::Fault(it) => it,
         }

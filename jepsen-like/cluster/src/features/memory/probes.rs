@@ -43,7 +43,7 @@ impl Probe {
     pub(super) fn senders(&self, call: &Call, user: User) -> Vec<(User, Expected)> {
         let anonymous = match call.name == PUBLIC_CALL {
             true => (User::Anonymous, Expected::Either),
-            false => (User::Anonymous, Expected::Rejection),
+            false => (User::Anonymous, Expected::AnyRejection),
         };
         match self.kind {
             Kind::Legal => vec![anonymous, (user, Expected::Success)],

@@ -30,7 +30,10 @@ const ABANDON_BYTES: u64 = 2 * BOUND_BYTES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Expected {
     Success,
+    /// The request is rejected for its contents.
     Rejection,
+    /// The request is rejected for its credentials or its contents.
+    AnyRejection,
     Either,
 }
 
@@ -40,10 +43,19 @@ fn check(outcomes: &[Outcome], expected: Expected) -> Result<bool> {
     for outcome in outcomes {
         match (outcome, expected) {
             (Outcome::Success(_), Expected::Success | Expected::Either)
-            | (Outcome::Rejected(_), Expected::Rejection | Expected::Either) => is_confirmed = true,
+            | (
+                Outcome::Rejected(_),
+                Expected::Rejection | Expected::AnyRejection | Expected::Either,
+            )
+            | (Outcome::Denied(_), Expected::AnyRejection | Expected::Either) => {
+                is_confirmed = true
+            }
             // A node may close a connection instead of reading a body that it rejects.
             (Outcome::Retryable(_), _)
-            | (Outcome::Broken(_), Expected::Rejection | Expected::Either) => {}
+            | (
+                Outcome::Broken(_),
+                Expected::Rejection | Expected::AnyRejection | Expected::Either,
+            ) => {}
             _ => bail!("VIOLATED replies_are_expected: {}", outcome.describe()),
         }
     }
@@ -121,9 +133,14 @@ pub(super) async fn small_requests(client: &Client) -> Result<()> {
         .deadline(SMALL_DEADLINE)
         .await?;
     let get = client.get(SMALL_KEYSPACE, "key");
-    get.level(Consistency::Eventual)
+    let got = get
+        .level(Consistency::Eventual)
         .deadline(SMALL_DEADLINE)
         .await?;
+    ensure!(
+        got.bytes().is_some(),
+        "the get did not find the row of the put"
+    );
     Ok(())
 }
 
@@ -202,6 +219,10 @@ mod tests {
         assert!(check(&[success(), broken()], Expected::Success).is_err());
         assert!(check(&[broken(), rejected()], Expected::Rejection).unwrap());
         assert!(check(&[rejected(), success()], Expected::Rejection).is_err());
+        let denied = || Outcome::Denied(String::new());
+        assert!(check(&[denied()], Expected::Rejection).is_err());
+        assert!(check(&[denied(), rejected()], Expected::AnyRejection).unwrap());
+        assert!(check(&[denied(), success()], Expected::AnyRejection).is_err());
         assert!(check(&[Outcome::Fault(String::new())], Expected::Either).is_err());
     }
 }
