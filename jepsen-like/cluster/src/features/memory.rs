@@ -95,7 +95,8 @@ async fn test(stage: &mut Stage, selection: &Selection) -> Result<()> {
     };
     let mut calls = definitions::grpc(&test.node.pool);
     calls.extend(definitions::http(&test.node.openapi().await?)?);
-    calls.extend(definitions::dynamodb());
+    calls.extend(definitions::other_routes());
+    calls.extend(definitions::dynamodb()?);
     for prefix in &selection.calls {
         ensure!(
             calls.iter().any(|it| it.name.starts_with(prefix)),
@@ -166,9 +167,9 @@ impl Test {
     /// Sends all waves of a call, and returns whether they passed.
     async fn call(&mut self, stage: &mut Stage, call: &Call) -> Result<bool> {
         let began = Instant::now();
-        let examples = match call.api {
-            Api::Grpc | Api::Http => native::examples(&mut self.node, call).await?,
-            Api::Dynamodb => tables::examples(&mut self.node, &call.message).await?,
+        let examples = match call.is_on_tables() {
+            false => native::examples(&mut self.node, call).await?,
+            true => tables::examples(&mut self.node, &call.message).await?,
         };
         let (pool, flooded) = (&self.node.pool, &mut self.flooded);
         let probes = probes::of(pool, call, &examples, flooded, self.flood_bytes)?;

@@ -35,6 +35,12 @@ const DENIALS: [&str; 3] = ["AccessDenied", "InvalidSignature", "UnrecognizedCli
 /// The only call that reports errors in its messages.
 const PIPE: &str = "/hansa.v1.Kv/Pipe";
 
+/// The route whose response is an endless stream of events.
+pub(super) const CHANGES_PATH: &str = "/v1/changes/";
+
+/// The route that serves DynamoDB operations to the console, and returns their errors.
+pub(super) const TABLES_PATH: &str = "/ui/tables/";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Api {
     Grpc,
@@ -96,7 +102,8 @@ impl Outcome {
             Api::Dynamodb if has_invalid_item => false,
             // The last two occur while another request changes the same table.
             Api::Dynamodb => {
-                failure.is_expected()
+                matches!(status, 429 | 504)
+                    || failure.is_expected()
                     || failure.has_type("ResourceInUse")
                     || failure.has_type("LimitExceeded")
             }
@@ -221,7 +228,7 @@ impl Connection {
             Sender::Http1(it) => {
                 let head = head.uri(path).header("host", address.to_string());
                 let response = it.send_request(head.body(body)?).await?;
-                read_http(request.api, response).await?
+                read_http(request, response).await?
             }
             Sender::Http2(it) => {
                 let head = head.uri(format!("https://{address}{path}"));
@@ -230,21 +237,36 @@ impl Connection {
             }
         };
         // A node can reject a request before it has read the body. The rest of that body still belongs to this request.
-        if sender.is_usable().await {
+        if !path.starts_with(CHANGES_PATH) && sender.is_usable().await {
             self.sender = Some(sender);
         }
         Ok(outcome)
     }
 }
 
-async fn read_http(api: Api, response: Response<Incoming>) -> Result<Outcome> {
+/// Reads the response, or the first event of a stream.
+async fn read_http(request: &Request, response: Response<Incoming>) -> Result<Outcome> {
+    let is_stream = request.path.starts_with(CHANGES_PATH);
     let (head, mut body) = response.into_parts();
     let mut kept = BytesMut::new();
     while let Some(frame) = body.frame().await {
         if let Ok(data) = frame?.into_data() {
             kept.extend_from_slice(&data[..data.len().min(KEPT_BYTES - kept.len())]);
+            if is_stream && data.ends_with(b"\n\n") {
+                break;
+            }
         }
     }
+    // A stream reports a temporary error as an event, and a permanent error as its status.
+    if is_stream
+        && let Some((_, error)) = String::from_utf8_lossy(&kept).split_once("\nevent: refused\n")
+    {
+        return Ok(Outcome::Retryable(format!("{error:.300}")));
+    }
+    let api = match request.path.starts_with(TABLES_PATH) {
+        true => Api::Dynamodb,
+        false => request.api,
+    };
     Ok(Outcome::of_http(api, head.status.as_u16(), kept.freeze()))
 }
 

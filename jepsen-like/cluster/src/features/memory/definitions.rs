@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::slice;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor};
 use serde_json::Value;
 
-use super::connection::Api;
+use super::connection::{Api, CHANGES_PATH, TABLES_PATH};
 use super::floods::{Flood, Step};
 
 /// The body limits of the APIs, which are the sizes of the floods.
@@ -24,6 +24,15 @@ const DYNAMODB_DEFINITION_BYTES_MAX: usize = 256 << 10;
 /// The DynamoDB API has no schema, and the harness must not link the node, so it reads the source of the table of operations.
 const OPERATIONS: &str = include_str!("../../../../../node/dynamodb/src/operations.rs");
 
+/// The routes that the OpenAPI document omits: the name of each call, the two parts of its path, and the message that selects its examples.
+/// The console's operations share one route, so the test sends the two with the largest replies.
+const OTHER_ROUTES: [(&str, &str, &str, &str); 4] = [
+    ("rows", "/v1/rows/", "large/large-0", "RowRoute"),
+    ("changes", CHANGES_PATH, "rows?from=rows", "ChangesRoute"),
+    ("ui/tables/GetItem", TABLES_PATH, "GetItem", "GetItem"),
+    ("ui/tables/Scan", TABLES_PATH, "Scan", "Scan"),
+];
+
 pub(super) struct Call {
     pub(super) api: Api,
     /// The name in the output, such as `grpc:Kv.Put`.
@@ -35,6 +44,18 @@ pub(super) struct Call {
     pub(super) members: Vec<String>,
     pub(super) floods: Vec<Flood>,
     pub(super) body_bytes_max: usize,
+}
+
+impl Call {
+    /// Whether this is a DynamoDB operation, at the endpoint or through the console.
+    pub(super) fn is_on_tables(&self) -> bool {
+        self.api == Api::Dynamodb || self.path.starts_with(TABLES_PATH)
+    }
+
+    /// Whether the method is GET, so that the path holds the whole request.
+    pub(super) fn is_get(&self) -> bool {
+        self.message.ends_with("Route")
+    }
 }
 
 /// Returns the calls of the client port.
@@ -110,6 +131,19 @@ pub(super) fn http(document: &Value) -> Result<Vec<Call>> {
     Ok(calls)
 }
 
+/// Returns the HTTP calls that the OpenAPI document omits.
+pub(super) fn other_routes() -> [Call; 4] {
+    OTHER_ROUTES.map(|(name, prefix, rest, message)| Call {
+        api: Api::Http,
+        name: format!("http:{name}"),
+        path: format!("{prefix}{rest}"),
+        message: message.to_owned(),
+        members: Vec::new(),
+        floods: Vec::from(Flood::any_json()),
+        body_bytes_max: HTTP_BYTES_MAX,
+    })
+}
+
 fn referent(schema: &Value) -> Option<&str> {
     schema["$ref"].as_str()?.rsplit('/').next()
 }
@@ -150,9 +184,8 @@ fn schema_lists(
 }
 
 /// Returns the operations of the DynamoDB endpoint. Their lists come from their examples.
-pub(super) fn dynamodb() -> Vec<Call> {
-    let entries = OPERATIONS.lines().filter(|it| it.contains("handle!("));
-    let operations = entries.filter_map(|it| it.split('"').nth(1));
+pub(super) fn dynamodb() -> Result<Vec<Call>> {
+    let operations = operations_in(OPERATIONS)?;
     let call = |operation: &str| Call {
         api: Api::Dynamodb,
         name: format!("dynamodb:{operation}"),
@@ -167,7 +200,26 @@ pub(super) fn dynamodb() -> Vec<Call> {
             _ => DYNAMODB_DEFINITION_BYTES_MAX,
         },
     };
-    operations.map(call).collect()
+    Ok(operations.into_iter().map(call).collect())
+}
+
+/// Returns the names in the table of operations. Fails on an entry that it cannot read, because that operation would not be tested.
+fn operations_in(source: &str) -> Result<Vec<&str>> {
+    let mut operations = Vec::new();
+    for entry in source.lines().filter(|it| it.contains("handle!(")) {
+        let count = operations.len();
+        operations.extend(entry.split('"').skip(1).step_by(2));
+        ensure!(
+            operations.len() > count,
+            "cannot find the name of the DynamoDB operation in `{}`",
+            entry.trim()
+        );
+    }
+    ensure!(
+        !operations.is_empty(),
+        "cannot find the table of DynamoDB operations"
+    );
+    Ok(operations)
 }
 
 /// Adds a flood for each list of a DynamoDB request. Only the first element of a list is searched.
@@ -244,10 +296,32 @@ mod tests {
 
     #[test]
     fn dynamodb_operations_are_found_in_the_endpoint() {
-        let calls = dynamodb();
+        let calls = dynamodb().unwrap();
         assert!(calls.len() >= 28, "found only {} operations", calls.len());
         for name in ["BatchWriteItem", "PutItem", "GetRecords"] {
             assert!(calls.iter().any(|it| it.message == name), "{name}");
+        }
+    }
+
+    #[test]
+    fn no_entry_of_the_table_of_operations_is_skipped() {
+        let shared = r#""A" | "B" => handle!(NoItems, f),"#;
+        assert_eq!(operations_in(shared).unwrap(), ["A", "B"]);
+        assert!(operations_in(&format!("{shared}\n\"C\" => {{\nhandle!(NoItems, g)")).is_err());
+        assert!(operations_in("").is_err());
+    }
+
+    #[test]
+    fn every_route_of_the_gateway_has_a_call() {
+        let source = include_str!("../../../../../node/src/http.rs");
+        let routes = source.split(".route(").skip(1);
+        let routes = Vec::from_iter(routes.map(|it| it.split('"').nth(1).unwrap()));
+        assert!(routes.contains(&"/v1/{service}/{call}"), "{routes:?}");
+        for route in routes {
+            let is_described = ["/v1/{service}/{call}", "/openapi.json"].contains(&route);
+            let prefix = route.split('{').next().unwrap();
+            let is_listed = OTHER_ROUTES.iter().any(|it| it.1 == prefix);
+            assert!(is_described || is_listed, "add {route} to OTHER_ROUTES");
         }
     }
 

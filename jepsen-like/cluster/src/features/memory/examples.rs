@@ -145,6 +145,9 @@ impl Node {
             request.headers += &format!("X-Amz-Target: {target}\n");
             request.headers += &self.key.sign(request.address, &target, signed);
         }
+        if call.is_get() {
+            request.method = Method::GET;
+        }
         if is_gzip {
             request.headers += "Content-Encoding: gzip\n";
         }

@@ -113,6 +113,14 @@ async fn costliest(node: &mut Node, message: &str) -> Result<Examples> {
                 json!({"keyspace": "large", "key": "large-0"}),
             )
         }
+        "RowRoute" => {
+            store_large(node, 1).await?;
+            it.legal("the largest value", json!({}))
+        }
+        "ChangesRoute" => {
+            store_rows(node).await?;
+            it.legal("a full page", json!({}))
+        }
         "PutRequest" => {
             let put = |bytes| json!({"keyspace": "written", "value": text(bytes)});
             it.legal("the largest value", put(VALUE_BYTES))

@@ -136,6 +136,9 @@ pub(super) fn of(
 }
 
 fn encode(pool: &DescriptorPool, call: &Call, request: &Value) -> Result<Vec<u8>> {
+    if call.is_get() {
+        return Ok(Vec::new());
+    }
     if call.api != Api::Grpc {
         return Ok(serde_json::to_vec(request)?);
     }
