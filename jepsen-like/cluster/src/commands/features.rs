@@ -167,7 +167,7 @@ pub struct MemoryArgs {
 #[doc(hidden)]
 #[derive(Args, Debug)]
 pub struct EnduranceArgs {
-    /// Duration of the load, such as 90s, 45m or 2h; resources may still be growing in a run that is shorter than the default.
+    /// Duration of the load, such as 90s, 45m or 2h; a run of less than 30m reports its figures, but does not pass.
     #[arg(long, default_value = "1h", value_parser = duration)]
     duration: Duration,
     /// Requests per second of all clients together.

@@ -30,6 +30,10 @@ const SAMPLES_FILE: &str = "samples.csv";
 const SAMPLES: u32 = 360;
 const BACKUPS: u32 = 12;
 
+/// The shortest run that can pass. Its warm-up outlasts the history and the ten minutes for which tombstones are kept at least. In a much
+/// shorter run, steady growth stays within the allowed amounts.
+const DURATION_MIN: Duration = Duration::from_secs(30 * 60);
+
 /// The change history is full well within the first third of an hour, which is not judged.
 const HISTORY: [(&str, &str); 2] = [("HANSA_HISTORY", "5m"), ("HANSA_HISTORY_BYTES", "64MiB")];
 
@@ -77,6 +81,7 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
         let node = stage.cluster().spec().node_name(node);
         for ((name, unit, slack), samples) in resources.into_iter().zip(series) {
             let trend = Trend::of(samples, slack).context("the run has too few samples")?;
+            ensure!(trend.last.median > 0, "cannot measure the {name} of {node}");
             let figures = [
                 trend.middle.median,
                 trend.last.median,
@@ -97,6 +102,11 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
         growing.is_empty(),
         "VIOLATED resources_level_off: still growing: {}",
         growing.join(", ")
+    );
+    ensure!(
+        duration >= DURATION_MIN,
+        "UNDECIDED resources_level_off: the run is too short to show a leak; use a --duration of at least {}m",
+        DURATION_MIN.as_secs() / 60
     );
     Ok(())
 }
