@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 
 use super::runner::{Plan, Run, Stage, stop_cluster};
@@ -64,10 +64,19 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
     let stage = &*stage;
     let load = Load::set_up(stage).await.context("Setup")?;
     let mut nodes = vec![Series::default(); REGIONS];
-    tokio::select! {
-        failed = load.run(stage, rate, duration / BACKUPS) => failed?,
-        sampled = sample(stage, duration, &mut nodes) => sampled?,
-    }
+    let before_last_third = async {
+        sleep(duration * 2 / 3).await;
+        anyhow::Ok(load.counts())
+    };
+    let observe =
+        async { tokio::try_join!(sample(stage, duration, &mut nodes), before_last_third) };
+    let earlier = tokio::select! {
+        failed = load.run(stage, rate, duration / BACKUPS) => {
+            failed?;
+            bail!("the load has ended early");
+        }
+        observed = observe => observed?.1,
+    };
     // The name, the unit, and the growth that is allowed besides the relative tolerance. The disk grows by a journal segment at a time.
     let stream_bytes = load.table_writes() / 3 * STREAM_RECORD_BYTES;
     let resources = [
@@ -97,7 +106,7 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
             }
         }
     }
-    load.check()?;
+    load.check(&earlier, u64::from(rate) * duration.as_secs())?;
     ensure!(
         growing.is_empty(),
         "VIOLATED resources_level_off: still growing: {}",

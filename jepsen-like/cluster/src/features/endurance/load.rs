@@ -59,6 +59,19 @@ struct Count {
     failed: u64,
 }
 
+impl Count {
+    /// Whether an activity rarely failed, and kept at least half of its average rate after `earlier`, which is two thirds into the run.
+    fn is_steady(self, earlier: Count) -> bool {
+        let late = self.succeeded - earlier.succeeded;
+        late > 0
+            && 6 * late >= self.succeeded
+            && self.failed * FAILURE_DIVISOR <= self.succeeded + self.failed
+    }
+}
+
+/// The counts of all activities at one time.
+pub(super) struct Counts(BTreeMap<Activity, Count>);
+
 pub(super) fn keyspaces() -> String {
     let all = [(PLAIN, ""), (EXPIRING, ""), (ACCOUNTS, STRONG_ONLY)];
     String::from_iter(all.map(|(name, more)| keyspace_text(name, "register", SHARDS, more)))
@@ -113,8 +126,14 @@ impl Load {
         count.succeeded + count.failed
     }
 
-    /// Prints the counts, and fails unless every activity has worked. An idle node would level off too.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn counts(&self) -> Counts {
+        Counts(self.counts.borrow().clone())
+    }
+
+    /// Prints the counts, and fails unless the load has worked until the end. An idle node would level off too.
+    ///
+    /// `earlier` has the counts before the last third, and `planned` is the number of requests at the selected rate.
+    pub(super) fn check(&self, earlier: &Counts, planned: u64) -> Result<()> {
         use Activity::{
             Backup, ChangeStream, Delete, ExpiringPut, Get, Put, TableStream, TableWrite,
             Transaction,
@@ -130,13 +149,22 @@ impl Load {
             TableStream,
             Backup,
         ] {
-            let Count { succeeded, failed } = self.count(activity);
-            println!("{activity:?}: {succeeded} succeeded, {failed} failed");
+            let count = self.count(activity);
+            println!(
+                "{activity:?}: {} succeeded, {} failed",
+                count.succeeded, count.failed
+            );
             ensure!(
-                succeeded > 0 && failed * FAILURE_DIVISOR <= succeeded + failed,
-                "VIOLATED progress: {activity:?} succeeded too rarely"
+                count.is_steady(earlier.0.get(&activity).copied().unwrap_or_default()),
+                "VIOLATED progress: {activity:?} succeeded too rarely, in the whole run or in its last third"
             );
         }
+        let requests = [Put, Get, Delete, ExpiringPut, Transaction, TableWrite];
+        let served: u64 = requests.iter().map(|it| self.count(*it).succeeded).sum();
+        ensure!(
+            2 * served >= planned,
+            "VIOLATED progress: only {served} of {planned} requests were served; lower --rate if the machine is too slow"
+        );
         Ok(())
     }
 
@@ -272,5 +300,19 @@ impl Load {
             stage.succeed(&format!("backup create {BACKUP}")).await?;
             self.add(Activity::Backup, 1, 0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn activity_that_stalls_or_often_fails_is_not_steady() {
+        let count = |succeeded, failed| Count { succeeded, failed };
+        assert!(count(300, 10).is_steady(count(200, 0)));
+        assert!(!count(300, 20).is_steady(count(200, 0)));
+        assert!(!count(210, 0).is_steady(count(200, 0)));
+        assert!(!count(0, 0).is_steady(count(0, 0)));
     }
 }
