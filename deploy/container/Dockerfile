@@ -53,7 +53,7 @@ COPY . .
 # --build-arg BUILD_COMMIT=$(git rev-parse HEAD).
 ARG BUILD_COMMIT
 # Keep function names for stack traces, but strip the line tables, which make up four fifths of the binary.
-RUN cargo build --profile dist --locked --package hansa --features jemalloc \
+RUN cargo build --profile dist --locked --package hansa \
     && mkdir -p /out/data \
     && strip --strip-debug -o /out/hansa target/dist/hansa
 RUN cargo build --release --locked --manifest-path sink/Cargo.toml --target-dir target \

@@ -172,7 +172,7 @@ fn tools() -> anyhow::Result<()> {
 fn build(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     let status = Command::new("cargo")
         .args(["build", "--locked", "--profile", "dist"])
-        .args(["--package", "hansa", "--features", "jemalloc"])
+        .args(["--package", "hansa"])
         .current_dir(root)
         .status()
         .context("cannot start cargo")?;

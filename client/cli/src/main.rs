@@ -29,7 +29,6 @@
 //! 4. `commands/`: the commands, in one folder per task.
 //! 5. `usage.rs`: error messages for invalid command lines.
 //! 6. `version.rs`: the text of `hansa --version`.
-//! 7. `allocator.rs`: the memory allocator.
 
 #![forbid(unsafe_code)]
 #![deny(
@@ -37,7 +36,6 @@
     reason = "`eprintln!` panics if it cannot write; use `output::note`"
 )]
 
-mod allocator;
 mod args;
 mod commands;
 mod connect;
@@ -65,8 +63,12 @@ use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output;
 
+/// Durable puts use less CPU time with jemalloc than with glibc's allocator, and its background threads return freed memory to the system.
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
-    allocator::configure();
     let cli = match Cli::read() {
         Ok(cli) => cli,
         Err(error) => return usage::end(&error),
