@@ -40,8 +40,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::middleware::from_fn_with_state;
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 
+use self::body::Purpose;
 use self::gateway::Gateway;
 pub(crate) use self::gateway::metrics_gate;
 use self::guard::Guard;
@@ -69,20 +70,40 @@ pub(crate) fn routes_with(
         allowed: allowed.clone(),
         gateway: Arc::clone(&gateway),
     });
-    let routes = Router::new()
-        .route(
+    let calls: [(&str, Purpose, MethodRouter<Arc<Gateway>>); 5] = [
+        (
             "/v1/{service}/{call}",
+            Purpose::Call,
             post(gateway::call).fallback(hints::wrong_method),
-        )
-        .route("/v1/changes/{keyspace}", get(events::follow))
-        .route("/v1/rows/{keyspace}/{*key}", get(rows::get))
-        .route("/ui/tables/{operation}", post(gateway::table_operation))
-        .route("/openapi.json", get(gateway::describe))
-        .with_state(Arc::clone(&gateway))
-        .merge(console::routes())
+        ),
+        (
+            "/v1/changes/{keyspace}",
+            Purpose::Bodiless,
+            get(events::follow),
+        ),
+        (
+            "/v1/rows/{keyspace}/{*key}",
+            Purpose::Bodiless,
+            get(rows::get),
+        ),
+        (
+            "/ui/tables/{operation}",
+            Purpose::TableOperation,
+            post(gateway::table_operation),
+        ),
+        ("/openapi.json", Purpose::Bodiless, get(gateway::describe)),
+    ];
+    let state = |purpose: Purpose| (Arc::clone(&gateway), purpose);
+    let mut routes = console::routes()
         .fallback(hints::nowhere)
+        .layer(from_fn_with_state(state(Purpose::Bodiless), body::admit));
+    for (path, purpose, handler) in calls {
+        let handler: MethodRouter = handler.with_state(Arc::clone(&gateway));
+        let admitted: MethodRouter = handler.layer(from_fn_with_state(state(purpose), body::admit));
+        routes = routes.route(path, admitted);
+    }
+    let routes = routes
         .layer(DefaultBodyLimit::max(HTTP_BODY_BYTES_MAX))
-        .layer(from_fn_with_state(gateway, body::admit))
         .layer(from_fn_with_state(guard, guard::guard));
     Ok(routes)
 }

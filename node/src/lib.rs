@@ -149,7 +149,7 @@ pub mod unstable {
         pub use crate::dates::Dates;
         pub use crate::driver::budget::{BudgetPart, Charge};
         pub use crate::failure::Failure;
-        pub use crate::http::endpoint::{Endpoint, Rejection, StartEndpoint};
+        pub use crate::http::endpoint::{Endpoint, EndpointBody, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
             Admitted, Client, InternalPage, InternalRow, InternalValue, KeyspaceFacts, LocalNode,
             LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Payer, Tables, TransactionRow, level_name,

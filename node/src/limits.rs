@@ -226,7 +226,7 @@ pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 pub(crate) const ENDPOINT_BODY_BYTES_MAX: usize = 16 << 20;
 
 /// The largest body that the endpoint reads before it has checked the request's headers. A small request is spared the second check.
-pub(crate) const ENDPOINT_UNSCREENED_BYTES_MAX: u64 = 64 << 10;
+pub(crate) const ENDPOINT_UNSCREENED_BYTES_MAX: usize = 64 << 10;
 
 /// The time in which a body for that endpoint must arrive, so that a stalled client does not keep its connection.
 pub(crate) const ENDPOINT_BODY_WITHIN: Duration = Duration::from_secs(60);

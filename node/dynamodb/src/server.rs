@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_node::unstable::endpoint::{Endpoint, LocalNode, Rejection, level_name};
+use hansa_node::unstable::endpoint::{Endpoint, EndpointBody, LocalNode, Rejection, level_name};
 use hansa_proto::v1::{Level, RequestOptions};
 use http::header::{CONNECTION, CONTENT_TYPE};
 use http::request::Parts;
@@ -21,7 +22,7 @@ use crate::catalog::Catalog;
 use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
 use crate::maintenance::{Maintenance, followers};
 use crate::native::{at, lock};
-use crate::operations;
+use crate::operations::{self, Handler};
 use crate::retries::{Attempt, Rejections, WriteId};
 
 const LEVEL: &str = "x-hansa-level";
@@ -89,25 +90,25 @@ fn error_of(rejection: Rejection) -> Error {
     }
 }
 
-impl Endpoint for Service {
-    fn screen<'a>(&'a self, head: &'a Parts) -> BoxFuture<'a, Option<Response<Vec<u8>>>> {
-        async move {
-            let error = self.check_headers(head).await.err()?;
-            Some(self.finish(self.attempt(head), Err(error), HeaderMap::new()))
-        }
-        .boxed()
-    }
+/// A request whose signature has not been verified yet.
+struct Received<'a> {
+    handler: Handler,
+    signature: Signature<'a>,
+    body: Bytes,
+}
 
-    fn respond(
-        self: Arc<Self>,
-        head: Parts,
-        body: std::result::Result<Vec<u8>, Rejection>,
-    ) -> BoxFuture<'static, Response<Vec<u8>>> {
+impl Endpoint for Service {
+    fn respond<'a>(
+        &'a self,
+        head: &'a Parts,
+        body: EndpointBody<'a>,
+    ) -> BoxFuture<'a, Response<Vec<u8>>> {
         async move {
-            let (attempt, mut headers) = (self.attempt(&head), HeaderMap::new());
-            let served = match body {
-                Ok(body) => self.serve(&head, &body, attempt, &mut headers).await,
-                Err(rejection) => Err(error_of(rejection)),
+            let received = self.receive(head, body).await;
+            let (attempt, mut headers) = (self.attempt(head), HeaderMap::new());
+            let served = match received {
+                Ok(request) => self.serve(head, &request, attempt, &mut headers).await,
+                Err(error) => Err(error),
             };
             self.finish(attempt, served, headers)
         }
@@ -130,7 +131,8 @@ impl Service {
         mut served: Result<Vec<u8>>,
         mut headers: HeaderMap,
     ) -> Response<Vec<u8>> {
-        // The retry must open a new connection, which a load balancer can give to another node.
+        // The retry must open a new connection, which a load balancer can give to another node. This precedes `Rejections::end`, which can
+        // turn the 503 into a 500.
         if served.as_ref().is_err_and(|it| it.status() == 503) {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
@@ -161,36 +163,46 @@ impl Service {
         [dates.earlier_ms(), dates.later_ms()].map(|ms| (ms / 1000) as i64)
     }
 
-    /// The checks of [`Service::serve`] that do not need the body.
-    async fn check_headers(&self, head: &Parts) -> Result<()> {
-        operations::handler(target(head))?;
-        let signature = Signature::parse(head)?;
-        let verify = |_: &str| signature.check_headers(head, self.now());
-        let checked = self
-            .node
-            .check_key(&head.extensions, signature.key_id, verify);
-        checked.await.map(drop)
+    /// Parses the headers and reads the body. A large body is read only if the headers pass all checks that do not need it.
+    async fn receive<'a>(&self, head: &'a Parts, body: EndpointBody<'a>) -> Result<Received<'a>> {
+        let parse = || -> Result<(Handler, Signature<'a>)> {
+            Ok((operations::handler(target(head))?, Signature::parse(head)?))
+        };
+        let ((handler, signature), body) = if body.is_unread() {
+            let (handler, signature) = parse()?;
+            let verify = |_: &str| signature.check_headers(head, self.now());
+            self.node
+                .check_key(&head.extensions, signature.key_id, verify)
+                .await?;
+            ((handler, signature), body.read().await.map_err(error_of)?)
+        } else {
+            let body = body.read().await.map_err(error_of)?;
+            (parse()?, body)
+        };
+        Ok(Received {
+            handler,
+            signature,
+            body,
+        })
     }
 
     /// `attempt` is given for a write.
     async fn serve(
         &self,
         head: &Parts,
-        body: &[u8],
+        request: &Received<'_>,
         attempt: Option<Attempt>,
         headers: &mut HeaderMap,
     ) -> Result<Vec<u8>> {
-        let target = target(head);
-        let handler = operations::handler(target)?;
-        handler.check_size(body.len())?;
-        let signature = Signature::parse(head)?;
+        let (target, handler) = (target(head), request.handler);
+        let (signature, body) = (&request.signature, &request.body[..]);
         let verify = |secret: &str| signature.verify(head, body, secret, self.now());
         let client = self
             .node
             .identify(&head.extensions, signature.key_id, verify)
             .await?;
         let mut call = Call::begin(self, client, target, signature.region)?;
-        // The signature covers the bytes that were sent, and the operation's size limit also applies after decompression.
+        // The signature covers the bytes that were sent, and the operation's size limit applies after decompression.
         let decoded = encoding::decode(&head.headers, body, &call.memory).await;
         let decoded = decoded.inspect_err(|it| call.trail.end(it.reason))?;
         let json: &[u8] = &decoded;

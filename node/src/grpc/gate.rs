@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use tonic::Status;
 
-use super::reader::{Reader, Terms, malformed, prefix};
+use super::reader::{Protobuf, Reader, malformed, prefix};
 use super::schema::{Call, Schema, keyspace_in};
 use super::{intake, timeout_in};
 use crate::access::{Credentials, Principal};
@@ -95,8 +95,7 @@ impl Gate {
             .next_message()
             .await
             .and_then(|it| it.ok_or_else(malformed));
-        let first_bytes = start.as_ref().map_or(&[][..], |it| &it.bytes[..]);
-        let reject = |failure: Failure| {
+        let reject = |failure: Failure, first_bytes: &[u8]| {
             self.edge.refusal(match call.command {
                 Some(command) => self.edge.reject_undecoded(
                     principal,
@@ -107,31 +106,27 @@ impl Gate {
                 None => failure,
             })
         };
-        let denial = principal.authenticate().err();
+        let schema = self.schema;
+        let (encoding, denial) = (Protobuf { schema, call }, principal.authenticate().err());
         let is_denied = denial.is_some();
         if let Some(denial) = denial
-            && !start
-                .as_ref()
-                .is_ok_and(|it| it.is_cheap(self.schema, call))
+            && !start.as_ref().is_ok_and(|it| it.is_cheap(encoding))
         {
-            return Err(reject(denial.into()));
+            let first_bytes = start.as_ref().map_or(&[][..], |it| &it.bytes[..]);
+            return Err(reject(denial.into(), first_bytes));
         }
-        let start = start.as_ref().map_err(Status::clone)?;
-        let terms = Terms {
-            edge: &self.edge,
-            schema: self.schema,
-            call,
-            shown,
-            caller: principal.caller,
-            patience: timeout_in(&head.headers)
-                .map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2)),
-        };
-        let received = reader.receive(start, &terms).await?.map_err(reject)?;
+        let mut start = start?;
+        let patience =
+            timeout_in(&head.headers).map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2));
+        let charge = reader
+            .receive(&mut start, &self.edge, encoding, shown, principal, patience)
+            .await?
+            .map_err(|failure| reject(failure, &start.bytes[..]))?;
         // A caller without credentials must not keep a charge by leaving its stream open.
         if !is_denied {
             let _transfer = shown.transfers.begin();
             reader.finish().await?;
         }
-        Ok(received)
+        Ok((start.bytes, charge))
     }
 }

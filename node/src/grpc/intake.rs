@@ -23,7 +23,7 @@ use tonic::Status;
 use super::gate::Gate;
 use super::pipe::{Incoming, Replies};
 use super::progress::Progress;
-use super::reader::{PREFIX_BYTES, Reader, Start, Terms, malformed, prefix};
+use super::reader::{PREFIX_BYTES, Protobuf, Reader, Start, malformed, prefix};
 use super::schema::{Call, keyspace_in};
 use crate::access::{Credentials, Principal, Who};
 use crate::driver::RequestMemory;
@@ -78,40 +78,45 @@ struct Intake {
 
 impl Intake {
     async fn next_request(&mut self) -> Result<Option<Incoming>, Status> {
-        let Some(start) = self.reader.next_message().await? else {
+        let Some(mut start) = self.reader.next_message().await? else {
             return Ok(None);
         };
         let decode = |message: Bytes| v1::PipeRequest::decode(message).map_err(|_| malformed());
-        let outline = self.gate.schema.outline(&start.bytes);
+        let schema = self.gate.schema;
         // Pings and cancellations need neither credentials nor memory.
-        if outline.command.is_none() && start.is_complete() {
-            return Ok(Some(decode(start.bytes.clone())?.into()));
+        if start.is_complete() && schema.outline(&start.bytes).command.is_none() {
+            return Ok(Some(decode(start.bytes)?.into()));
         }
         let principal = self.identify(&start).await;
-        let terms = Terms {
-            edge: &self.gate.edge,
-            schema: self.gate.schema,
-            call: self.call,
-            shown: &self.shown,
-            caller: principal.caller,
-            patience: if self.was_rejected {
-                Duration::ZERO
-            } else {
-                MEMORY_WAIT_MAX
-            },
+        let (edge, call) = (&self.gate.edge, self.call);
+        let encoding = Protobuf { schema, call };
+        let patience = match self.was_rejected {
+            true => Duration::ZERO,
+            false => MEMORY_WAIT_MAX,
         };
         let received = match principal.authenticate() {
-            Err(denial) if !start.is_cheap(terms.schema, terms.call) => Err(Failure::from(denial)),
-            _ => self.reader.receive(&start, &terms).await?,
+            Err(denial) if !start.is_cheap(encoding) => Err(Failure::from(denial)),
+            _ => {
+                self.reader
+                    .receive(
+                        &mut start,
+                        edge,
+                        encoding,
+                        &self.shown,
+                        &principal,
+                        patience,
+                    )
+                    .await?
+            }
         };
         self.was_rejected = received.is_err();
         let incoming = match received {
-            Ok((message, charge)) => Incoming {
-                request: decode(message)?,
+            Ok(charge) => Incoming {
+                request: decode(start.bytes)?,
                 memory: Ok(Some(RequestMemory::new(charge))),
             },
             Err(mut failure) => {
-                let edge = &self.gate.edge;
+                let outline = schema.outline(&start.bytes);
                 if let Some(command) = outline.command {
                     failure = edge.reject_undecoded(
                         &principal,

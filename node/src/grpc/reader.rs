@@ -1,22 +1,25 @@
 //! Splits the body of a call into its encoded messages, so that each can be rejected or charged before it is buffered and decoded.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Buf as _, Bytes};
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::future::poll_fn;
+use futures_util::{Stream, StreamExt as _};
 use tonic::{Code, Status};
 
 use super::schema::{Call, Schema, Undecodable};
-use crate::access::Credentials;
-use crate::driver::{Caller, Charge};
+use crate::access::{Credentials, Principal};
+use crate::driver::Charge;
 use crate::failure::Failure;
 use crate::limits::{
-    DENIED_LIST_BYTES_MAX, LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BASE_BYTES,
-    REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX,
+    DENIED_LIST_BYTES_MAX, LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BYTES_MAX,
+    SMALL_BODY_BYTES_MAX,
 };
-use crate::parsing;
 use crate::service::Edge;
+use crate::service::request::arrival::{Arrival, BodyError, Encoding};
 
 /// The size of the compression flag and the length, which precede each message.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -32,6 +35,7 @@ pub(super) fn malformed() -> Status {
     Status::internal("the message is malformed or incomplete")
 }
 
+/// As a stream, it yields the unread bytes of the current message.
 pub(super) struct Reader {
     chunks: BodyDataStream,
     /// The unread part of the last chunk.
@@ -52,32 +56,51 @@ impl Start {
     }
 
     /// Whether the message is small enough to be decoded for a caller without valid credentials. Its handler then authorizes it.
-    pub(super) fn is_cheap(&self, schema: &'static Schema, call: Call) -> bool {
+    pub(super) fn is_cheap(&self, encoding: Protobuf) -> bool {
         self.is_complete()
-            && schema
-                .list_bytes(call, &self.bytes)
+            && encoding
+                .list_bytes(&self.bytes)
                 .is_ok_and(|it| it <= DENIED_LIST_BYTES_MAX)
     }
 }
 
-/// The call that a message belongs to, and the terms of its charge.
-pub(super) struct Terms<'a> {
-    pub(super) edge: &'a Edge,
+/// The encoding of a call's requests.
+#[derive(Clone, Copy)]
+pub(super) struct Protobuf {
     pub(super) schema: &'static Schema,
     pub(super) call: Call,
-    pub(super) shown: &'a Credentials,
-    pub(super) caller: Caller,
-    pub(super) patience: Duration,
 }
 
-impl Terms<'_> {
-    async fn charge(&self, bytes: usize, start: &Start) -> Result<Charge, Failure> {
-        let charge = self
-            .edge
-            .budget()
-            .admit(self.caller, bytes, start.length, self.patience)
-            .await;
-        charge.ok_or_else(|| self.edge.out_of_memory())
+impl Encoding for Protobuf {
+    type Error = Status;
+
+    // The handler or the log makes one more copy of the bytes.
+    const COPIES: usize = 2;
+
+    fn list_allowance(self, _: usize) -> usize {
+        LIST_ALLOWANCE_BYTES
+    }
+
+    fn list_bytes(self, body: &[u8]) -> Result<usize, BodyError<Status>> {
+        let lists = self.schema.list_bytes(self.call, body);
+        lists.map_err(|undecodable| match undecodable {
+            Undecodable::TooManyItems(list) => BodyError::TooManyItems(list),
+            Undecodable::Malformed => BodyError::Unreadable(malformed()),
+        })
+    }
+}
+
+impl Stream for Reader {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.left == 0 {
+            return Poll::Ready(None);
+        }
+        let taken = ready!(this.poll_take(this.left, context));
+        this.left -= taken.as_ref().map_or(0, Bytes::len);
+        Poll::Ready(Some(taken))
     }
 }
 
@@ -91,46 +114,48 @@ impl Reader {
     }
 
     /// Waits for unread bytes. Returns false at the end of the body.
-    async fn fill(&mut self) -> Result<bool, Status> {
+    fn poll_fill(&mut self, context: &mut Context<'_>) -> Poll<Result<bool, Status>> {
         while self.chunk.is_empty() {
             // An empty slice would keep the connection's read buffer alive while the stream is idle.
             self.chunk = Bytes::new();
-            match self.chunks.next().await {
+            match ready!(self.chunks.poll_next_unpin(context)) {
                 Some(Ok(chunk)) => self.chunk = chunk,
                 Some(Err(error)) => {
                     let status = Status::from_error(error.into_inner());
-                    return if status.code() == Code::Cancelled {
-                        Ok(false)
-                    } else {
-                        Err(status)
-                    };
+                    return Poll::Ready(match status.code() {
+                        Code::Cancelled => Ok(false),
+                        _ => Err(status),
+                    });
                 }
-                None => return Ok(false),
+                None => return Poll::Ready(Ok(false)),
             }
         }
-        Ok(true)
+        Poll::Ready(Ok(true))
     }
 
     /// Removes up to `most` bytes. Fails at the end of the body.
-    async fn take(&mut self, most: usize) -> Result<Bytes, Status> {
-        match self.fill().await? {
-            true => Ok(self.chunk.split_to(most.min(self.chunk.len()))),
-            false => Err(malformed()),
-        }
+    fn poll_take(&mut self, most: usize, context: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
+        Poll::Ready(match ready!(self.poll_fill(context)) {
+            Ok(true) => Ok(self.chunk.split_to(most.min(self.chunk.len()))),
+            Ok(false) => Err(malformed()),
+            Err(status) => Err(status),
+        })
     }
 
-    /// Continues `start` until it has `length` bytes.
-    async fn read(&mut self, mut start: Bytes, length: usize) -> Result<Bytes, Status> {
-        if start.is_empty() && length > 0 {
-            start = self.take(length).await?;
+    /// Removes exactly `length` bytes. They are copied only if they span several chunks.
+    async fn read(&mut self, length: usize) -> Result<Bytes, Status> {
+        if length == 0 {
+            return Ok(Bytes::new());
         }
+        let start = poll_fn(|context| self.poll_take(length, context)).await?;
         if start.len() == length {
             return Ok(start);
         }
         let mut all = Vec::with_capacity(length);
         all.extend_from_slice(&start);
         while all.len() < length {
-            let more = self.take(length - all.len()).await?;
+            let missing = length - all.len();
+            let more = poll_fn(|context| self.poll_take(missing, context)).await?;
             all.extend_from_slice(&more);
         }
         Ok(all.into())
@@ -138,15 +163,19 @@ impl Reader {
 
     /// Discards the rest of a rejected message, and reads the start of the next message. Returns `None` at the end of the body.
     pub(super) async fn next_message(&mut self) -> Result<Option<Start>, Status> {
-        while self.left > 0 {
-            let skipped = self.take(self.left).await?;
-            self.left -= skipped.len();
+        while let Some(skipped) = self.next().await {
+            skipped?;
         }
-        if !self.fill().await? {
+        if !poll_fn(|context| self.poll_fill(context)).await? {
             return Ok(None);
         }
-        let mut prefix = self.read(Bytes::new(), PREFIX_BYTES).await?;
-        let (is_compressed, length) = (prefix.get_u8() != 0, prefix.get_u32() as usize);
+        let parse = |prefix: &mut Bytes| (prefix.get_u8() != 0, prefix.get_u32() as usize);
+        let (is_compressed, length) = if self.chunk.len() >= PREFIX_BYTES {
+            parse(&mut self.chunk)
+        } else {
+            let mut prefix = self.read(PREFIX_BYTES).await?;
+            parse(&mut prefix)
+        };
         if is_compressed {
             return Err(malformed());
         }
@@ -158,62 +187,43 @@ impl Reader {
         } else {
             MESSAGE_START_BYTES
         };
-        let bytes = self.read(Bytes::new(), wanted).await?;
+        let bytes = self.read(wanted).await?;
         self.left = length - wanted;
         Ok(Some(Start { bytes, length }))
     }
 
-    /// Charges a message to the memory budget, reads the rest of it, and checks its lists. The inner error rejects only this message.
+    /// Admits a message, and completes `start` if that succeeds. The inner error rejects only this message.
     pub(super) async fn receive(
         &mut self,
-        start: &Start,
-        terms: &Terms<'_>,
-    ) -> Result<Result<(Bytes, Charge), Failure>, Status> {
-        // The handler or the log makes one more copy of the bytes.
-        let (mut message, plain) = (start.bytes.clone(), REQUEST_BASE_BYTES + 2 * start.length);
-        let (mut estimate, mut buffered) = (None, None);
-        if !start.is_complete() {
-            let budget = terms.edge.budget();
-            estimate = budget.try_admit(terms.caller, plain + LIST_ALLOWANCE_BYTES);
-            // Read the message before it waits. Unread calls would fill the window of their connection, so that the admitted calls could
-            // not arrive.
-            buffered = budget.try_buffer(if estimate.is_some() { 0 } else { start.length });
-            if buffered.is_none() {
-                return Ok(Err(terms.edge.out_of_memory()));
-            }
-            let _transfer = terms.shown.transfers.begin();
-            message = self.read(message, start.length).await?;
-            self.left = 0;
+        start: &mut Start,
+        edge: &Edge,
+        encoding: Protobuf,
+        shown: &Credentials,
+        principal: &Principal,
+        patience: Duration,
+    ) -> Result<Result<Charge, Failure>, Status> {
+        let arrival = Arrival {
+            edge,
+            shown,
+            caller: principal.caller,
+            encoding,
+            length: Some(start.length),
+            length_max: REQUEST_BYTES_MAX,
+            shares_window: true,
+            patience,
+        };
+        match arrival.admit(&mut start.bytes, self).await {
+            Ok(charge) => Ok(Ok(charge)),
+            Err(BodyError::Unreadable(status)) => Err(status),
+            Err(BodyError::TooLarge(most)) => Ok(Err(Failure::request_too_large(most))),
+            Err(BodyError::TooManyItems(list)) => Ok(Err(Failure::too_many_items(list))),
+            Err(BodyError::Unavailable(failure)) => Ok(Err(failure)),
         }
-        let (schema, call, scanned) = (terms.schema, terms.call, message.clone());
-        let lists =
-            match parsing::run(start.length, move || schema.list_bytes(call, &scanned)).await {
-                Ok(lists) => lists,
-                Err(why) => return Ok(Err(Failure::internal(why))),
-            };
-        drop(buffered);
-        let bytes = match lists {
-            Ok(lists) => plain + lists,
-            Err(Undecodable::TooManyItems(list)) => return Ok(Err(Failure::too_many_items(list))),
-            Err(Undecodable::Malformed) => return Err(malformed()),
-        };
-        let charge = match estimate {
-            None => terms.charge(bytes, start).await,
-            Some(mut charge) => match charge
-                .settle(bytes, start.length, terms.patience)
-                .boxed()
-                .await
-            {
-                true => Ok(charge),
-                false => Err(terms.edge.out_of_memory()),
-            },
-        };
-        Ok(charge.map(|charge| (message, charge)))
     }
 
     /// Discards the rest of the body.
     pub(super) async fn finish(mut self) -> Result<(), Status> {
-        while self.fill().await? {
+        while poll_fn(|context| self.poll_fill(context)).await? {
             self.chunk.clear();
         }
         Ok(())

@@ -3,20 +3,22 @@
 //! Many clients send the whole body before they read the response. If the node closed the connection earlier, they would report a broken
 //! pipe instead of the error. The node therefore *drains* a rejected body: it reads and discards the rest, up to a size and a time.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream, HttpBody as _};
-use axum::extract::{Request, State};
+use axum::extract::{FromRequestParts as _, Path, Request, State};
 use axum::http::header::{CONNECTION, EXPECT};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, Version};
 use axum::middleware::Next;
 use axum::response::Response;
-use futures_util::StreamExt as _;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use super::endpoint::Rejection;
-use super::gateway::Gateway;
+use super::gateway::{Gateway, command_named};
 use super::outgoing::charge_response;
 use crate::access::{Credentials, Principal};
 use crate::driver::{Caller, Charge, RequestMemory};
@@ -24,62 +26,75 @@ use crate::failure::Failure;
 use crate::json::structure_bytes;
 use crate::limits::{
     DENIED_LIST_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN,
-    LIST_ALLOWANCE_BYTES, LIST_BYTES_MAX, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES,
-    SMALL_BODY_BYTES_MAX, STREAM_WINDOW_BYTES,
+    LIST_ALLOWANCE_BYTES, LIST_BYTES_MAX, MEMORY_WAIT_MAX, SMALL_BODY_BYTES_MAX,
 };
-use crate::parsing;
 use crate::service::Edge;
-use crate::service::request::command::Command;
+use crate::service::request::arrival::{Arrival, BodyError, Encoding};
 use crate::service::request::gate::CALLS;
 
-/// The meaning of a request's path for the audit log.
-#[derive(Clone, Copy)]
-enum Route<'a> {
-    Data(Command),
-    Admin(&'a str),
-    Tables,
-    /// A path that needs no credentials, or no body.
-    Other,
+/// The purpose of a route, which determines how the audit log records a rejected body. The router states it for each path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A call of `hansa.v1`. The path's parameters are the service and the call.
+    Call,
+    /// An operation of the DynamoDB API for the console.
+    TableOperation,
+    /// A page or a read, which needs no body.
+    Bodiless,
 }
 
-impl Route<'_> {
-    fn of(head: &Parts) -> Route<'_> {
-        match head
-            .uri
-            .path()
-            .rsplit_once('/')
-            .filter(|_| head.method == Method::POST)
-        {
-            Some(("/v1/kv", "query")) => Route::Data(Command::Scan),
-            Some(("/v1/kv", call)) => Command::named(call).map_or(Route::Other, Route::Data),
-            Some(("/v1/admin", call)) => Route::Admin(call),
-            Some(("/ui/tables", _)) => Route::Tables,
-            _ => Route::Other,
+/// The encoding of the gateway's requests.
+#[derive(Clone, Copy)]
+struct Json {
+    list_bytes_max: usize,
+}
+
+impl Encoding for Json {
+    type Error = axum::Error;
+
+    // The body, its parsed strings and the converted request exist at the same time.
+    const COPIES: usize = 3;
+
+    fn list_allowance(self, bytes: usize) -> usize {
+        // A list of short items takes up to 32 times its text, and the largest batch twice as much as in protobuf.
+        (32 * bytes).min(2 * LIST_ALLOWANCE_BYTES)
+    }
+
+    fn list_bytes(self, body: &[u8]) -> Result<usize, BodyError<axum::Error>> {
+        let lists = structure_bytes(body);
+        match lists <= self.list_bytes_max {
+            true => Ok(lists),
+            false => Err(BodyError::TooManyItems("")),
         }
     }
 }
 
 /// Middleware that admits a request before its body is parsed, and charges the response to the memory budget.
 pub(super) async fn admit(
-    State(gateway): State<Arc<Gateway>>,
+    State((gateway, purpose)): State<(Arc<Gateway>, Purpose)>,
     request: Request,
     next: Next,
 ) -> Response {
     let (edge, (head, body)) = (&gateway.edge, request.into_parts());
-    let (shown, route) = (
-        Credentials::of(&head.extensions, &head.headers),
-        Route::of(&head),
-    );
-    let principal = match route {
-        Route::Other => edge.identify_now(&shown),
-        _ => edge.identify(&shown).await,
+    let shown = Credentials::of(&head.extensions, &head.headers);
+    let purpose = match head.method == Method::POST {
+        true => purpose,
+        false => Purpose::Bodiless,
     };
-    let (bytes, memory) = if matches!(route, Route::Other) && body.is_end_stream() {
-        (Vec::new(), edge.memory_without_body(principal.caller))
+    let principal = match purpose {
+        Purpose::Bodiless => edge.identify_now(&shown),
+        Purpose::Call | Purpose::TableOperation => edge.identify(&shown).await,
+    };
+    let (bytes, memory) = if purpose == Purpose::Bodiless && body.is_end_stream() {
+        (Bytes::new(), edge.memory_without_body(principal.caller))
     } else {
-        match receive(edge, &head, body, &shown, &principal).await {
+        let mut body = IncomingBody::new(&head, body);
+        match receive(edge, &mut body, &shown, &principal).await {
             Ok((bytes, charge)) => (bytes, RequestMemory::new(charge)),
-            Err(failure) => return reject(&gateway, route, &principal, failure),
+            Err(failure) => {
+                body.discard().await;
+                return reject(&gateway, purpose, head, &principal, failure).await;
+            }
         }
     };
     let request = Request::from_parts(head, Body::from(bytes));
@@ -93,74 +108,63 @@ pub(super) async fn admit(
     charge_response(response, edge, &shown, principal.caller, Some(memory))
 }
 
-/// Checks the credentials, reads the body, and counts its items.
+/// Checks the credentials, and admits the body.
 async fn receive(
     edge: &Edge,
-    head: &Parts,
-    body: Body,
+    body: &mut IncomingBody,
     shown: &Credentials,
     principal: &Principal,
-) -> Result<(Vec<u8>, Charge), Failure> {
+) -> Result<(Bytes, Charge), Failure> {
     let denial = principal.authenticate().err();
     // Without valid credentials, only a small request is parsed. Its handler then rejects it, and names its keyspaces in the audit log.
-    let is_denied = denial.is_some();
-    let (most, structure_max) = match is_denied {
-        true => (SMALL_BODY_BYTES_MAX, DENIED_LIST_BYTES_MAX),
-        false => (HTTP_BODY_BYTES_MAX, LIST_BYTES_MAX),
+    let (length_max, list_bytes_max) = match denial {
+        Some(_) => (SMALL_BODY_BYTES_MAX, DENIED_LIST_BYTES_MAX),
+        None => (HTTP_BODY_BYTES_MAX, LIST_BYTES_MAX),
     };
-    let denial_or = |other: Failure| denial.clone().map_or(other, Failure::from);
-    // The body, its parsed strings and the converted request exist at the same time.
-    let plain = |bytes: usize| REQUEST_BASE_BYTES + 3 * bytes;
-    // A list of short items takes up to 32 times its text, and the largest batch twice as much as in protobuf.
-    let estimate = |bytes: usize| match is_denied {
-        // A caller without credentials must not keep a charge by sending its body slowly.
-        true => 0,
-        false => plain(bytes) + (32 * bytes).min(2 * LIST_ALLOWANCE_BYTES),
-    };
-    let read = read(edge, head, body, shown, principal.caller, most, estimate).await;
-    let (bytes, mut charge) = read.map_err(|rejection| match rejection {
-        Rejection::TooLarge(most) => denial_or(Failure::request_too_large(most)),
-        Rejection::Overloaded => Failure::out_of_memory(),
-        Rejection::Incomplete | Rejection::Forbidden(_) => Failure::invalid(
+    let encoding = Json { list_bytes_max };
+    let admitted = body
+        .admit(edge, shown, principal.caller, encoding, length_max)
+        .await;
+    admitted.map_err(|error| match (error, denial) {
+        (BodyError::TooLarge(_) | BodyError::TooManyItems(_), Some(denial)) => denial.into(),
+        (BodyError::TooLarge(most), None) => Failure::request_too_large(most),
+        (BodyError::TooManyItems(list), None) => Failure::too_many_items(list),
+        (BodyError::Unavailable(failure), _) => failure,
+        (BodyError::Unreadable(_), _) => Failure::invalid(
             "",
             "the request body is incomplete or malformed, and was not processed; send it again",
         ),
-    })?;
-    let scanned = parsing::run(bytes.len(), move || (structure_bytes(&bytes), bytes));
-    let (structure, bytes) = scanned.await.map_err(Failure::internal)?;
-    if structure > structure_max {
-        return Err(denial_or(Failure::too_many_items("")));
-    }
-    match charge
-        .settle(plain(bytes.len()) + structure, bytes.len(), MEMORY_WAIT_MAX)
-        .await
-    {
-        true => Ok((bytes, charge)),
-        false => Err(edge.out_of_memory()),
-    }
+    })
 }
 
 /// Records a rejected request, and returns its response.
-fn reject(
+async fn reject(
     gateway: &Gateway,
-    route: Route<'_>,
+    purpose: Purpose,
+    mut head: Parts,
     principal: &Principal,
     mut failure: Failure,
 ) -> Response {
     let edge = &gateway.edge;
-    match route {
-        Route::Data(command) => failure = edge.reject_undecoded(principal, command, "", failure),
-        Route::Admin(call) => {
-            let known = CALLS.iter().find(|it| it.1 == call);
-            edge.count(
-                principal,
-                known.map_or("unknown", |it| it.1),
-                None,
-                failure.reason,
-            );
+    match purpose {
+        Purpose::Call => {
+            let path = Path::<(String, String)>::from_request_parts(&mut head, &()).await;
+            let (service, call) = path.map(|it| it.0).unwrap_or_default();
+            match (service.as_str(), command_named(&call)) {
+                ("kv", Some(command)) => {
+                    failure = edge.reject_undecoded(principal, command, "", failure);
+                }
+                ("admin", _) => {
+                    let known = CALLS.iter().find(|it| it.1 == call);
+                    let name = known.map_or("unknown", |it| it.1);
+                    edge.count(principal, name, None, failure.reason);
+                }
+                // The call is unknown, or needs no credentials.
+                _ => {}
+            }
         }
-        Route::Tables => edge.count(principal, "authenticate", None, failure.reason),
-        Route::Other => {}
+        Purpose::TableOperation => edge.count(principal, "authenticate", None, failure.reason),
+        Purpose::Bodiless => {}
     }
     let mut response = gateway.answer(Err(failure));
     // The body may not have been drained completely.
@@ -170,90 +174,94 @@ fn reject(
     response
 }
 
-/// Reads a body of at most `most` bytes. `cost` gives the charge for a body's size. A rejected body is drained.
-pub(super) async fn read(
-    edge: &Edge,
-    head: &Parts,
-    body: Body,
-    shown: &Credentials,
-    caller: Caller,
-    most: usize,
-    cost: impl Fn(usize) -> usize,
-) -> Result<(Vec<u8>, Charge), Rejection> {
-    let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let overloaded = || {
-        edge.metrics.memory_rejections.inc();
-        Rejection::Overloaded
-    };
-    // Over HTTP/1, an unread body stays in the socket.
-    let unread = if head.version == Version::HTTP_2 {
-        declared.min(STREAM_WINDOW_BYTES as usize)
-    } else {
-        0
-    };
-    let admitted = match declared <= most {
-        true => edge
-            .budget()
-            .admit(caller, cost(declared), unread, MEMORY_WAIT_MAX)
-            .await
-            .ok_or_else(overloaded),
-        false => Err(Rejection::TooLarge(most)),
-    };
-    let mut charge = match admitted {
-        Ok(charge) => charge,
-        Err(rejection) => {
-            discard(Request::from_parts(head.clone(), body)).await;
-            return Err(rejection);
-        }
-    };
-    let transfer = shown.transfers.begin();
-    let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::with_capacity(declared));
-    let rejection = loop {
-        let Some(chunk) = chunks.next().await else {
-            return Ok((bytes, charge));
-        };
-        let chunk = chunk.map_err(|_| Rejection::Incomplete)?;
-        let size = bytes.len() + chunk.len();
-        if size > most {
-            break Rejection::TooLarge(most);
-        }
-        let needed = cost(size);
-        if size > declared && !charge.settle(needed, size, MEMORY_WAIT_MAX).await {
-            break overloaded();
-        }
-        bytes.extend_from_slice(&chunk);
-    };
-    drop((bytes, charge, transfer));
-    drain(chunks).await;
-    Err(rejection)
+/// Drains the body of a request that was rejected for its headers.
+pub(super) async fn discard(request: Request) {
+    let (head, body) = request.into_parts();
+    IncomingBody::new(&head, body).discard().await;
 }
 
-/// Drains the unread body of a rejected request, unless the client is waiting for `100 Continue` or the body is too large to drain.
-pub(super) async fn discard(request: Request) {
-    // The first read of the body would send `100 Continue`.
-    let is_waiting = request
-        .headers()
-        .get(EXPECT)
-        .is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-    if !is_waiting && declared_bytes(&request) <= HTTP_DRAIN_BYTES_MAX as u64 {
-        drain(request.into_body().into_data_stream()).await;
+/// The unread part of a request's body.
+pub(super) struct IncomingBody {
+    chunks: BodyDataStream,
+    /// The request's `Content-Length`, or `None` for a chunked body.
+    pub(super) length: Option<usize>,
+    is_http2: bool,
+    /// Whether the client is waiting for `100 Continue`, which the first read sends.
+    awaits_continue: bool,
+    has_ended: bool,
+}
+
+impl Stream for IncomingBody {
+    type Item = Result<Bytes, axum::Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        if this.has_ended {
+            return Poll::Ready(None);
+        }
+        this.awaits_continue = false;
+        let next = ready!(this.chunks.poll_next_unpin(context));
+        this.has_ended = !matches!(next, Some(Ok(_)));
+        Poll::Ready(next)
     }
 }
 
-/// The request's `Content-Length`, or 0 for a chunked body.
-fn declared_bytes(request: &Request) -> u64 {
-    request.body().size_hint().lower()
-}
-
-async fn drain(mut chunks: BodyDataStream) {
-    let read_rest = async move {
-        let mut bytes = 0;
-        while bytes <= HTTP_DRAIN_BYTES_MAX
-            && let Some(Ok(chunk)) = chunks.next().await
-        {
-            bytes += chunk.len();
+impl IncomingBody {
+    pub(super) fn new(head: &Parts, body: Body) -> IncomingBody {
+        let (declared, expected) = (body.size_hint().exact(), head.headers.get(EXPECT));
+        IncomingBody {
+            chunks: body.into_data_stream(),
+            length: declared.map(|it| usize::try_from(it).unwrap_or(usize::MAX)),
+            is_http2: head.version == Version::HTTP_2,
+            awaits_continue: expected
+                .is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"100-continue")),
+            has_ended: false,
         }
-    };
-    // A client that is too slow still gets the response, but may not read it.
-    let _ = timeout(HTTP_DRAIN_WITHIN, read_rest).await;
+    }
+
+    /// Reads a body of at most `length_max` bytes at the expense of `caller`. After a failure, call [`IncomingBody::discard`].
+    pub(super) async fn admit<E: Encoding<Error = axum::Error>>(
+        &mut self,
+        edge: &Edge,
+        shown: &Credentials,
+        caller: Caller,
+        encoding: E,
+        length_max: usize,
+    ) -> Result<(Bytes, Charge), BodyError<axum::Error>> {
+        let arrival = Arrival {
+            edge,
+            shown,
+            caller,
+            encoding,
+            length: self.length,
+            length_max,
+            shares_window: self.is_http2,
+            patience: MEMORY_WAIT_MAX,
+        };
+        let mut bytes = Bytes::new();
+        let charge = arrival.admit(&mut bytes, self).await?;
+        Ok((bytes, charge))
+    }
+
+    /// Stops reading from a client that has stalled, so that the body is not drained either.
+    pub(super) fn abandon(&mut self) {
+        self.has_ended = true;
+    }
+
+    /// Drains the rest of the body, unless the client is waiting for `100 Continue` or the body is too large to drain.
+    pub(super) async fn discard(mut self) {
+        if self.awaits_continue || self.length.is_some_and(|it| it > HTTP_DRAIN_BYTES_MAX) {
+            return;
+        }
+        let read_rest = async move {
+            let mut bytes = 0;
+            while bytes <= HTTP_DRAIN_BYTES_MAX
+                && let Some(Ok(chunk)) = self.next().await
+            {
+                bytes += chunk.len();
+            }
+        };
+        // A client that is too slow still gets the response, but may not read it.
+        let _ = timeout(HTTP_DRAIN_WITHIN, read_rest).await;
+    }
 }

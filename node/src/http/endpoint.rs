@@ -4,39 +4,60 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hansa_consistency::request::Level;
 use tokio::time::timeout;
 
+use super::body::IncomingBody;
+use super::guard;
 use super::outgoing::charge_response;
 use super::probes::Accepted;
-use super::{body, guard};
 use crate::access::Credentials;
 use crate::driver::Charge;
-use crate::limits::{
-    ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN, ENDPOINT_UNSCREENED_BYTES_MAX,
-    REQUEST_BASE_BYTES,
-};
+use crate::limits::{ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN, ENDPOINT_UNSCREENED_BYTES_MAX};
+use crate::service::request::arrival::{BodyError, Encoding};
 use crate::service::request::endpoint::{LocalNode, Tables};
 use crate::settings::HttpSettings;
 
 /// The server of another protocol over HTTP.
 pub trait Endpoint: Tables {
-    /// Returns the response to a request whose headers suffice to reject it.
-    fn screen<'a>(&'a self, head: &'a Parts) -> BoxFuture<'a, Option<Response<Vec<u8>>>>;
-
     /// Answers a request, or reports in the protocol's own form why it was rejected.
-    fn respond(
-        self: Arc<Self>,
-        head: Parts,
-        body: Result<Vec<u8>, Rejection>,
-    ) -> BoxFuture<'static, Response<Vec<u8>>>;
+    fn respond<'a>(
+        &'a self,
+        head: &'a Parts,
+        body: EndpointBody<'a>,
+    ) -> BoxFuture<'a, Response<Vec<u8>>>;
+}
+
+/// The body of a request to an endpoint. It stays charged until the endpoint has responded.
+#[non_exhaustive]
+pub enum EndpointBody<'a> {
+    /// The server has already read or rejected the body.
+    Read(Result<Bytes, Rejection>),
+    /// The future reads the body.
+    Unread(BoxFuture<'a, Result<Bytes, Rejection>>),
+}
+
+impl EndpointBody<'_> {
+    /// Whether the body may be large, so that the request's headers must be checked before it is read.
+    pub fn is_unread(&self) -> bool {
+        matches!(self, EndpointBody::Unread(_))
+    }
+
+    /// Returns the complete body.
+    pub async fn read(self) -> Result<Bytes, Rejection> {
+        match self {
+            EndpointBody::Read(read) => read,
+            EndpointBody::Unread(read) => read.await,
+        }
+    }
 }
 
 /// Creates an endpoint. It is called on the node's runtime, so the tasks that it spawns end with the node.
@@ -54,6 +75,24 @@ pub enum Rejection {
     Overloaded,
     /// The body is malformed, or did not arrive in time.
     Incomplete,
+}
+
+/// The encoding of an endpoint's requests. The endpoint itself charges their parsed form.
+#[derive(Clone, Copy)]
+struct Opaque;
+
+impl Encoding for Opaque {
+    type Error = axum::Error;
+
+    const COPIES: usize = 1;
+
+    fn list_allowance(self, _: usize) -> usize {
+        0
+    }
+
+    fn list_bytes(self, _: &[u8]) -> Result<usize, BodyError<axum::Error>> {
+        Ok(0)
+    }
 }
 
 struct Server {
@@ -91,64 +130,54 @@ impl Server {
         if let Some(ConnectInfo::<Accepted>(accepted)) = head.extensions.remove() {
             head.extensions.insert(ConnectInfo(accepted.shown));
         }
-        let declared = body.size_hint().upper();
-        if declared.is_none_or(|it| it > ENDPOINT_UNSCREENED_BYTES_MAX)
-            && guard::origin_refusal(&self.allowed, &head.uri, &head.headers).is_none()
-            && let Some(mut response) = self.endpoint.screen(&head).await
-        {
-            body::discard(Request::from_parts(head.clone(), body)).await;
-            let close = HeaderValue::from_static("close");
-            response.headers_mut().insert(CONNECTION, close);
-            return response.map(Body::from);
-        }
-        let (edge, shown) = (
-            &self.node.0,
-            Credentials::of(&head.extensions, &head.headers),
-        );
-        let read = timeout(ENDPOINT_BODY_WITHIN, self.read(&head, body, &shown)).await;
-        // The body stays charged until the endpoint has responded.
-        let (body, _charge) = match read.unwrap_or(Err(Rejection::Incomplete)) {
-            Ok((body, charge)) => (Ok(body), Some(charge)),
-            Err(rejection) => (Err(rejection), None),
+        let shown = Credentials::of(&head.extensions, &head.headers);
+        let (mut incoming, mut charge) = (IncomingBody::new(&head, body), None);
+        let is_large = incoming
+            .length
+            .is_none_or(|it| it > ENDPOINT_UNSCREENED_BYTES_MAX);
+        let body = match guard::origin_refusal(&self.allowed, &head.uri, &head.headers) {
+            Some((_, why)) => EndpointBody::Read(Err(Rejection::Forbidden(why))),
+            None if is_large => {
+                EndpointBody::Unread(Box::pin(self.read(&mut incoming, &shown, &mut charge)))
+            }
+            None => EndpointBody::Read(self.read(&mut incoming, &shown, &mut charge).await),
         };
-        let is_rejected = body.is_err();
-        let mut response = Arc::clone(&self.endpoint).respond(head, body).await;
-        // After a 503, the client's retry must open a new connection, which a load balancer can give to another node.
-        if is_rejected || response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        let mut response = self.endpoint.respond(&head, body).await;
+        if charge.is_none() {
+            incoming.discard().await;
+            // The body may not have been drained completely.
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        charge_response(
-            response.map(Body::from),
-            edge,
-            &shown,
-            shown.connection,
-            None,
-        )
+        let response = response.map(Body::from);
+        charge_response(response, &self.node.0, &shown, shown.connection, None)
     }
 
-    /// Reads the body at the expense of the connection, because the caller's signature covers the body.
+    /// Reads the body at the expense of the connection, because the caller's signature covers the body. Sets `charge` if that succeeds.
     async fn read(
         &self,
-        head: &Parts,
-        body: Body,
+        incoming: &mut IncomingBody,
         shown: &Credentials,
-    ) -> Result<(Vec<u8>, Charge), Rejection> {
-        if let Some((_, why)) = guard::origin_refusal(&self.allowed, &head.uri, &head.headers) {
-            body::discard(Request::from_parts(head.clone(), body)).await;
-            return Err(Rejection::Forbidden(why));
+        charge: &mut Option<Charge>,
+    ) -> Result<Bytes, Rejection> {
+        let (edge, caller) = (&self.node.0, shown.connection);
+        let admit = incoming.admit(edge, shown, caller, Opaque, ENDPOINT_BODY_BYTES_MAX);
+        let received = timeout(ENDPOINT_BODY_WITHIN, admit).await;
+        match received {
+            Ok(Ok((bytes, admitted))) => {
+                *charge = Some(admitted);
+                Ok(bytes)
+            }
+            Ok(Err(BodyError::TooLarge(most))) => Err(Rejection::TooLarge(most)),
+            Ok(Err(BodyError::Unavailable(_))) => Err(Rejection::Overloaded),
+            Ok(Err(BodyError::Unreadable(_) | BodyError::TooManyItems(_))) => {
+                Err(Rejection::Incomplete)
+            }
+            Err(_) => {
+                incoming.abandon();
+                Err(Rejection::Incomplete)
+            }
         }
-        let cost = |bytes: usize| REQUEST_BASE_BYTES + bytes;
-        body::read(
-            &self.node.0,
-            head,
-            body,
-            shown,
-            shown.connection,
-            ENDPOINT_BODY_BYTES_MAX,
-            cost,
-        )
-        .await
     }
 }

@@ -21,6 +21,7 @@ use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages, Strictness};
 use crate::parsing;
 use crate::service::Edge;
+use crate::service::request::command::Command;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
@@ -163,6 +164,14 @@ pub(super) fn page(status: StatusCode, value: &Value) -> Response {
     (status, form, format!("{value}\n")).into_response()
 }
 
+/// The command of `POST /v1/kv/CALL`. A query is a scan that requires a partition key.
+pub(super) fn command_named(call: &str) -> Option<Command> {
+    match call {
+        "query" => Some(Command::Scan),
+        _ => Command::named(call),
+    }
+}
+
 fn unknown(call: &str) -> Failure {
     Failure::not_served(format!(
         "no such call: `{call}`; see /openapi.json for the available calls"
@@ -182,12 +191,7 @@ impl Gateway {
         context: RequestContext<'_>,
     ) -> Result<Value, Failure> {
         let is_query = call == "query";
-        let call = if is_query { "scan" } else { call };
-        let described = self.messages.message("PipeRequest");
-        let bodies = described.and_then(|it| it.oneofs().next());
-        if !bodies.is_some_and(|it| it.fields().any(|field| field.name() == call)) {
-            return Err(unknown(call));
-        }
+        let call = command_named(call).ok_or_else(|| unknown(call))?.name();
         // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
         // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each

@@ -746,6 +746,12 @@ async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
             .any(|line| labels.iter().all(|it| line.contains(it))),
         "{text}"
     );
+    // A rejected body is counted under the call that the router has decoded from the path.
+    assert_eq!(ask(address, "POST", "/v1/kv/cl%65ar", &many).await.0, 401);
+    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let is_counted =
+        |line: &str| line.contains("\"clear\"") && line.contains("\"unauthenticated\"");
+    assert!(text.lines().any(is_counted), "{text}");
     assert_eq!(ask(address, "POST", "/v1/kv/request_id", "{}").await.0, 200);
     assert_eq!(
         ask(address, "POST", "/v1/kv/request_id", &many).await.0,

@@ -27,8 +27,10 @@
 //! 15. `request/admission.rs`: the guard that counts a request and records its outcome, for all APIs.
 //! 16. `request/dispatch.rs`: the call of each command's handler.
 //! 17. `request/memory.rs`: reads whose results do not fit into the memory budget.
+//! 18. `request/arrival.rs`: receiving the body of a request, for all APIs.
 
 mod admission;
+pub(crate) mod arrival;
 mod batch;
 pub(crate) mod closing;
 pub(crate) mod command;
