@@ -176,6 +176,13 @@ impl HttpBody for EncodedReplies {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let (this, mut chunk) = (self.get_mut(), Vec::new());
         while !this.has_ended && this.last.is_none() && chunk.len() < PIPE_CHUNK_BYTES {
+            // The replies of a group commit arrive together. Looking for new requests before each of them would take several locks.
+            if !chunk.is_empty()
+                && let Poll::Ready(Some(reply)) = this.replies.poll_finished(context)
+            {
+                this.last = encode(&reply, &mut chunk).err();
+                continue;
+            }
             match this.replies.poll_next_unpin(context) {
                 Poll::Pending if chunk.is_empty() => return Poll::Pending,
                 Poll::Pending => break,

@@ -75,12 +75,20 @@ fn waits(request: &v1::PipeRequest) -> bool {
         .is_some_and(|it| Command::of(it).waits())
 }
 
-/// The reply stream of one Pipe, whose requests arrive on `S`.
-pub(super) struct Replies<S> {
+/// The state that the requests of one Pipe share.
+struct Shared {
     edge: Arc<Edge>,
     /// The client's credentials. They are checked against the access rules for each request, so that a revocation applies to an open
     /// Pipe without ending it.
-    shown: Arc<Credentials>,
+    shown: Credentials,
+    /// Limits the keys that `BatchGet` requests read concurrently. Each Pipe has its own limit, so that a client that does not read
+    /// its replies blocks only its own batches.
+    batch_capacity: BatchCapacity,
+}
+
+/// The reply stream of one Pipe, whose requests arrive on `S`.
+pub(super) struct Replies<S> {
+    shared: Arc<Shared>,
     requests: S,
     /// The client has closed its side.
     ended: bool,
@@ -93,9 +101,6 @@ pub(super) struct Replies<S> {
     held: Option<Incoming>,
     /// The number of requests read since this task last yielded.
     begun: usize,
-    /// Limits the keys that `BatchGet` requests read concurrently. Each Pipe has its own limit, so that a client that does not read
-    /// its replies blocks only its own batches.
-    batch_capacity: Arc<BatchCapacity>,
     /// The final status, which is sent after all open requests are answered.
     last: Option<Status>,
     /// Completes when the routing in the hello is out of date. It is not polled afterwards, because the stream has ended.
@@ -132,8 +137,11 @@ impl<S> Replies<S> {
         Replies {
             hello_outdated: restricted_further(&edge),
             shutdown: edge.pipes().register(),
-            edge,
-            shown: Arc::new(shown),
+            shared: Arc::new(Shared {
+                edge,
+                shown,
+                batch_capacity: BatchCapacity::default(),
+            }),
             requests,
             ended: false,
             greeted: false,
@@ -142,7 +150,6 @@ impl<S> Replies<S> {
             waiting: 0,
             held: None,
             begun: 0,
-            batch_capacity: Arc::default(),
             last: None,
             progress: None,
         }
@@ -151,14 +158,15 @@ impl<S> Replies<S> {
     /// Builds the hello, which answers the handshake (ID 0) or a ping (any other ID). Only the handshake gets `homes`, the list of the
     /// regions that serve restricted keys, and `predecessors`.
     fn hello(&self, id: u64) -> v1::PipeReply {
-        let (names, node) = (&self.edge.names(), self.edge.node);
+        let edge = &self.shared.edge;
+        let (names, node) = (&edge.names(), edge.node);
         let region = names.node_names(node).map(|node| node.region);
         let hello = v1::Hello {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(node).to_owned(),
             region: region.map_or(String::new(), |r| names.region_name(r).to_owned()),
             epoch: names.epoch(),
-            server_hlc: self.edge.hlc().0,
+            server_hlc: edge.hlc().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             in_flight_max: PIPE_IN_FLIGHT_MAX as u32,
             homes: if id == 0 { homes(names) } else { Vec::new() },
@@ -166,10 +174,10 @@ impl<S> Replies<S> {
             supports_cancel: true,
             supports_keep_ttl: true,
             predecessors: match id {
-                0 => self.edge.predecessor_clusters(),
+                0 => edge.predecessor_clusters(),
                 _ => Vec::new(),
             },
-            time_lead_ms: Dates::of(&self.edge.driver).lead_ms(),
+            time_lead_ms: Dates::of(&edge.driver).lead_ms(),
         };
         v1::PipeReply {
             id,
@@ -237,7 +245,10 @@ impl<S> Replies<S> {
                 "this Pipe already has the maximum of {PIPE_WAITING_MAX} requests that wait for \
                  changes; retry later or open another Pipe"
             );
-            let error = self.edge.error(Failure::rejected(Reason::Overloaded, why));
+            let error = self
+                .shared
+                .edge
+                .error(Failure::rejected(Reason::Overloaded, why));
             let body = Some(Body::Error(error));
             Box::pin(ready(v1::PipeReply { id, body }))
         } else {
@@ -256,14 +267,16 @@ impl<S> Replies<S> {
         body: Option<RequestBody>,
         memory: Result<Option<Arc<RequestMemory>>, Failure>,
     ) -> PendingReply {
-        let (edge, room) = (Arc::clone(&self.edge), Arc::clone(&self.batch_capacity));
-        let shown = Arc::clone(&self.shown);
-        Box::pin(async move {
+        let shared = Arc::clone(&self.shared);
+        // The future has several kilobytes. With the allocation first, the compiler can build it in place instead of copying it.
+        let place = Box::new_uninit();
+        let reply = async move {
+            let edge = &shared.edge;
             let context = RequestContext {
-                shown: &shown,
+                shown: &shared.shown,
                 within: None,
                 traceparent: None,
-                batch_capacity: Some(&room),
+                batch_capacity: Some(&shared.batch_capacity),
             };
             let served = match (body, memory) {
                 (_, Err(failure)) => Err(failure),
@@ -285,7 +298,27 @@ impl<S> Replies<S> {
                 id,
                 body: Some(body),
             }
-        })
+        };
+        let boxed = Box::write(place, reply);
+        let boxed: Box<dyn Future<Output = v1::PipeReply> + Send> = boxed;
+        Box::into_pin(boxed)
+    }
+
+    /// Returns the reply of a request that has finished, without reading further requests. Returns `None` if no request is open.
+    pub(super) fn poll_finished(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<v1::PipeReply>> {
+        loop {
+            match std::task::ready!(self.open.poll_next_unpin(context)) {
+                Some(Ok(reply)) => {
+                    self.release(reply.id);
+                    return Poll::Ready(Some(reply));
+                }
+                Some(Err(_cancelled)) => {}
+                None => return Poll::Ready(None),
+            }
+        }
     }
 }
 
@@ -300,7 +333,7 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
         }
         if !this.ended && this.shutdown.poll_unpin(context).is_ready() {
             this.ended = true;
-            this.last = Some(this.edge.shutdown_status());
+            this.last = Some(this.shared.edge.shutdown_status());
         }
         if !this.ended && this.hello_outdated.poll_unpin(context).is_ready() {
             this.end_outdated();
@@ -327,27 +360,22 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
                         // requests.
                         this.ended = true;
                         this.open.clear();
-                        return Poll::Ready(Some(Err(this.edge.refusal(failure))));
+                        return Poll::Ready(Some(Err(this.shared.edge.refusal(failure))));
                     }
                 }
                 Poll::Ready(Some(Err(status))) => {
                     // No further request can be read, but the earlier requests are still answered.
                     this.ended = true;
                     let failure = unreadable(&status);
-                    this.last = Some(failure.map_or(status, |failure| this.edge.refusal(failure)));
+                    this.last =
+                        Some(failure.map_or(status, |failure| this.shared.edge.refusal(failure)));
                 }
             }
         }
-        loop {
-            match this.open.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(reply))) => {
-                    this.release(reply.id);
-                    return Poll::Ready(Some(Ok(reply)));
-                }
-                Poll::Ready(Some(Err(_cancelled))) => {}
-                Poll::Ready(None) if this.ended => return Poll::Ready(this.last.take().map(Err)),
-                Poll::Ready(None) | Poll::Pending => break,
-            }
+        match this.poll_finished(context) {
+            Poll::Ready(Some(reply)) => return Poll::Ready(Some(Ok(reply))),
+            Poll::Ready(None) if this.ended => return Poll::Ready(this.last.take().map(Err)),
+            Poll::Ready(None) | Poll::Pending => {}
         }
         if let Some(progress) = &mut this.progress
             && progress.poll_due(context).is_ready()
@@ -365,7 +393,7 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
 
 impl<S> Drop for Replies<S> {
     fn drop(&mut self) {
-        self.edge.metrics.pipes(-1);
+        self.shared.edge.metrics.pipes(-1);
     }
 }
 

@@ -17,6 +17,7 @@ use crate::driver::DriverHandle;
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::service::Edge;
+use crate::settings::Names;
 use crate::wire::request_ids::is_said;
 
 /// A request in progress. Dropping it records the request in the audit log, with the outcome `abandoned` unless [`Admission::end`] was
@@ -59,10 +60,14 @@ impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Admission<E, P> {
 
     /// Fails if the node does not serve clients. A stopping or drained node still accepts a retry whose first attempt it received,
     /// because no other node may know the outcome of that attempt.
-    pub(super) fn check_open(&self, options: Option<&v1::RequestOptions>) -> Result<(), Failure> {
+    pub(super) fn check_open(
+        &self,
+        names: &Names,
+        options: Option<&v1::RequestOptions>,
+    ) -> Result<(), Failure> {
         match self.edge.check_accepts_clients() {
             Err(closed) if !self.edge.is_retry_of_local_attempt(options) => Err(closed),
-            _ => self.edge.check_not_witness(&self.edge.names()),
+            _ => self.edge.check_not_witness(names),
         }
     }
 
@@ -111,10 +116,11 @@ impl Edge {
         keyspace: &str,
         failure: Failure,
     ) -> Failure {
-        let id = self.names().keyspace(keyspace).map(|it| it.0);
+        let names = self.names();
+        let id = names.keyspace(keyspace).map(|it| it.0);
         let admission =
             Admission::begin(self, principal, command.name(), id, v1::Level::Unspecified);
-        let failure = admission.check_open(None).err().unwrap_or(failure);
+        let failure = admission.check_open(&names, None).err().unwrap_or(failure);
         admission.end(failure.reason);
         failure
     }

@@ -265,7 +265,7 @@ impl LocalNode {
         );
         admission.subject = Some(subject);
         let check = || -> Result<(), Failure> {
-            admission.check_open(None)?;
+            admission.check_open(&names, None)?;
             edge.check_joined()?;
             for verb in verbs {
                 let need = Need {

@@ -13,6 +13,7 @@ use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
 use crate::service::Edge;
+use crate::settings::Names;
 
 /// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls that
 /// are not listed are rejected. The handler of a call that names a keyspace, or that may change something, may require further
@@ -116,7 +117,16 @@ impl Edge {
         principal: &Principal,
         need: Need<'_>,
     ) -> Result<(), Failure> {
-        let names = &self.names();
+        self.permit_in(&self.names(), principal, need)
+    }
+
+    /// Like `permit`, for a request that already has the topology.
+    pub(super) fn permit_in(
+        &self,
+        names: &Names,
+        principal: &Principal,
+        need: Need<'_>,
+    ) -> Result<(), Failure> {
         principal.check(names, need)?;
         let name = need.rows.map_or("", |(id, _)| names.keyspace_name(id));
         if need.touches_keys(names) {

@@ -184,7 +184,7 @@ impl Edge {
             request.level,
             request.wishes(),
             unnamed_keys,
-            |need| self.permit(call.principal, need),
+            |need| self.permit_in(names, call.principal, need),
         )?;
         call.principal.spend(self.driver.monotonic())?;
         for keyspace in request.keyspaces() {
@@ -233,7 +233,7 @@ impl Edge {
             request.keyspace,
             request.level,
         );
-        let mut result = match admission.check_open(options) {
+        let mut result = match admission.check_open(call.names, options) {
             Err(closed) => Err(closed),
             Ok(()) => served
                 .await
