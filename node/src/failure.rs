@@ -6,6 +6,8 @@
 //!
 //! Errors come either from the request handlers or from the *core*, the replication state machine, which the *driver* thread runs.
 
+mod kind;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,42 +25,13 @@ use prost::Message as _;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
+pub use self::kind::{EDGE_REASONS, FailureKind};
 use crate::access::Denial;
 use crate::cipher::hex;
 use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
 
 /// The domain of all reasons, which `google.rpc.ErrorInfo` requires.
 pub const DOMAIN: &str = "hansa";
-
-/// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
-pub const EDGE_REASONS: [&str; 26] = [
-    "CHANGE_REFUSED",
-    "CHANGE_UNDER_WAY",
-    "TOO_FAR",
-    "TOPOLOGY_EPOCH_DIFFERS",
-    "SESSION_TOKEN_MALFORMED",
-    "SESSION_TOKEN_NEWER",
-    "SESSION_TOKEN_OTHER_CLUSTER",
-    "PAGE_TOKEN_INVALID",
-    "CURSOR_INVALID",
-    "CURSOR_TOO_OLD",
-    "UNKNOWN_CONSUMER",
-    "CONSUMER_EXISTS",
-    "UNKNOWN_INDEX",
-    "INDEX_EXISTS",
-    "TOO_FEW",
-    "NOT_JSON_OBJECT",
-    "REPLY_TOO_LARGE",
-    "NOT_SERVED",
-    "UNAUTHENTICATED",
-    "ACCESS_DENIED",
-    "ACCESS_UNKNOWN",
-    "RATE_LIMITED",
-    "RESIDENCY",
-    "KEY_UNREACHABLE",
-    "SITE_DIVERGED",
-    "INTERNAL",
-];
 
 /// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
@@ -106,6 +79,7 @@ fn fit_failed_items(mut items: Vec<v1::FailedItem>, bytes_max: usize) -> v1::Fai
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     code: Code,
+    kind: FailureKind,
     /// The machine-readable reason, such as `OVERLOADED`. It does not change between versions.
     pub reason: &'static str,
     /// Whether anything was applied.
@@ -125,10 +99,11 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(code: Code, reason: &'static str, message: impl Into<String>) -> Failure {
+    fn new(code: Code, kind: FailureKind, message: impl Into<String>) -> Failure {
         Failure {
             code,
-            reason,
+            kind,
+            reason: kind.name(),
             applied: Applied::No,
             message: message.into(),
             field: "",
@@ -141,8 +116,7 @@ impl Failure {
 
     /// A field has an invalid value.
     pub fn invalid(field: &'static str, message: impl Into<String>) -> Failure {
-        let reason = Reason::Invalid.name();
-        Failure::new(Code::InvalidArgument, reason, message).at(field)
+        Failure::new(Code::InvalidArgument, Reason::Invalid.into(), message).at(field)
     }
 
     /// The topology has no such keyspace.
@@ -172,7 +146,7 @@ impl Failure {
             quorum.as_millis(),
             within.as_millis()
         );
-        Failure::new(Code::Unavailable, "TOO_FAR", message).at("options.wishes")
+        Failure::new(Code::Unavailable, FailureKind::TooFar, message).at("options.wishes")
     }
 
     /// The request names a topology epoch (the version number of the topology) that differs from this node's epoch.
@@ -181,38 +155,59 @@ impl Failure {
             "the request expects topology epoch {theirs}, but this node is at epoch {ours}; \
              fetch the topology again with Admin.Topology"
         );
-        Failure::new(Code::FailedPrecondition, "TOPOLOGY_EPOCH_DIFFERS", message)
-            .at("options.epoch")
+        Failure::new(
+            Code::FailedPrecondition,
+            FailureKind::TopologyEpochDiffers,
+            message,
+        )
+        .at("options.epoch")
     }
 
     /// The cluster rejects this topology change.
     pub fn change_refused(message: impl Into<String>) -> Failure {
-        Failure::new(Code::FailedPrecondition, "CHANGE_REFUSED", message)
+        Failure::new(
+            Code::FailedPrecondition,
+            FailureKind::ChangeRefused,
+            message,
+        )
     }
 
     /// The rebalancing for another topology change is in progress.
     pub fn change_under_way(message: impl Into<String>) -> Failure {
-        Failure::new(Code::FailedPrecondition, "CHANGE_UNDER_WAY", message)
+        Failure::new(
+            Code::FailedPrecondition,
+            FailureKind::ChangeUnderWay,
+            message,
+        )
     }
 
     /// The session token is not valid.
     pub fn token(error: &TokenError) -> Failure {
-        let (code, reason) = match error {
-            TokenError::Malformed => (Code::InvalidArgument, "SESSION_TOKEN_MALFORMED"),
-            TokenError::NewerVersion { .. } => (Code::InvalidArgument, "SESSION_TOKEN_NEWER"),
-            TokenError::OtherCluster => (Code::InvalidArgument, "SESSION_TOKEN_OTHER_CLUSTER"),
+        let (code, kind) = match error {
+            TokenError::Malformed => (Code::InvalidArgument, FailureKind::SessionTokenMalformed),
+            TokenError::NewerVersion { .. } => {
+                (Code::InvalidArgument, FailureKind::SessionTokenNewer)
+            }
+            TokenError::OtherCluster => {
+                (Code::InvalidArgument, FailureKind::SessionTokenOtherCluster)
+            }
             TokenError::FromFuture(_) => {
-                (Code::FailedPrecondition, Reason::ClockOutOfBounds.name())
+                (Code::FailedPrecondition, Reason::ClockOutOfBounds.into())
             }
         };
-        Failure::new(code, reason, error.to_string()).at("options.session_token")
+        Failure::new(code, kind, error.to_string()).at("options.session_token")
     }
 
     /// The page token is not valid.
     pub fn page_token() -> Failure {
         let message = "the page token is corrupted or belongs to another scan or query; start \
                        again from the first page";
-        Failure::new(Code::InvalidArgument, "PAGE_TOKEN_INVALID", message).at("page_token")
+        Failure::new(
+            Code::InvalidArgument,
+            FailureKind::PageTokenInvalid,
+            message,
+        )
+        .at("page_token")
     }
 
     /// The cursor of a change stream is not valid.
@@ -236,7 +231,7 @@ impl Failure {
             "the cursor {why}; use the cursor from the latest reply, or start again from the \
              existing rows"
         );
-        Failure::new(Code::InvalidArgument, "CURSOR_INVALID", message).at("cursor")
+        Failure::new(Code::InvalidArgument, FailureKind::CursorInvalid, message).at("cursor")
     }
 
     /// The cursor is older than the change history, which starts at the Unix time `oldest_ms`. `ago` is how long ago that was.
@@ -248,7 +243,7 @@ impl Failure {
              not affect streams that use `ends`",
             ago.as_secs()
         );
-        Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", message)
+        Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
     }
 
     /// The cursor belongs to the predecessor of a keyspace that was restored to the Unix time `to_ms`.
@@ -258,7 +253,7 @@ impl Failure {
                 restored_to_ms: Some(to_ms),
                 ..Details::default()
             })),
-            ..Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", message)
+            ..Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
         }
     }
 
@@ -286,7 +281,7 @@ impl Failure {
 
     /// Whether the reason is `CURSOR_TOO_OLD`.
     pub(crate) fn is_cursor_too_old(&self) -> bool {
-        self.reason == "CURSOR_TOO_OLD"
+        self.kind == FailureKind::CursorTooOld
     }
 
     /// Converts the error of another node that was queried for changes. Most errors become `NOT_HERE`, so that a client does not
@@ -300,8 +295,8 @@ impl Failure {
         ];
         match same.into_iter().find(|it| it.name() == error.reason) {
             Some(reason) => Failure::rejected(reason, error.message),
-            None if error.reason == "CURSOR_TOO_OLD" => {
-                Failure::new(Code::OutOfRange, "CURSOR_TOO_OLD", error.message)
+            None if error.reason == FailureKind::CursorTooOld.name() => {
+                Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, error.message)
             }
             None => {
                 let message = format!(
@@ -317,7 +312,7 @@ impl Failure {
     pub fn unknown_consumer() -> Failure {
         let message = "no such consumer, or the consumer follows a different keyspace; run \
                        `hansa consumer list` to see all consumers";
-        Failure::new(Code::NotFound, "UNKNOWN_CONSUMER", message)
+        Failure::new(Code::NotFound, FailureKind::UnknownConsumer, message)
     }
 
     /// A consumer with this name exists with different settings.
@@ -325,7 +320,7 @@ impl Failure {
         let message = "a consumer with this name already exists with different settings, and \
                        its settings cannot be changed; choose another name, or delete the \
                        existing consumer";
-        Failure::new(Code::AlreadyExists, "CONSUMER_EXISTS", message).at("name")
+        Failure::new(Code::AlreadyExists, FailureKind::ConsumerExists, message).at("name")
     }
 
     /// The keyspace has no index with this name.
@@ -336,7 +331,7 @@ impl Failure {
             "keyspace `{keyspace}` has no index `{}`; run `hansa index list {keyspace}` to see its indexes",
             name.escape_debug()
         );
-        Failure::new(Code::NotFound, "UNKNOWN_INDEX", message)
+        Failure::new(Code::NotFound, FailureKind::UnknownIndex, message)
     }
 
     /// The keyspace has an index with this name and another definition.
@@ -345,7 +340,7 @@ impl Failure {
             "keyspace `{keyspace}` already has an index `{name}` with a different definition, and a definition cannot be changed; \
              choose another name, or drop the existing index"
         );
-        Failure::new(Code::AlreadyExists, "INDEX_EXISTS", message).at("name")
+        Failure::new(Code::AlreadyExists, FailureKind::IndexExists, message).at("name")
     }
 
     /// The intersection of two sets has fewer than `least` elements, the smallest size that may be revealed to the caller.
@@ -354,7 +349,7 @@ impl Failure {
             "the overlap is too small to report: rounded down to a multiple of ten, the sets \
              share fewer than {least} elements; compare larger sets"
         );
-        Failure::new(Code::FailedPrecondition, "TOO_FEW", message)
+        Failure::new(Code::FailedPrecondition, FailureKind::TooFew, message)
     }
 
     /// A read is limited to some fields, but the value has no fields.
@@ -362,14 +357,18 @@ impl Failure {
         let message = "the read is limited to some fields, but a stored value is not a valid JSON \
                        object; read it without `fields` and with a grant that has no `fields`, or \
                        store a JSON object";
-        Failure::new(Code::FailedPrecondition, "NOT_JSON_OBJECT", message)
+        Failure::new(
+            Code::FailedPrecondition,
+            FailureKind::NotJsonObject,
+            message,
+        )
     }
 
     /// The rows that one atomic write changed do not fit into one reply.
     pub fn changes_too_large() -> Failure {
         let message = "the rows changed by one write do not fit into one reply; set `keys_only` \
                        and read the rows individually";
-        Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("keys_only")
+        Failure::new(Code::OutOfRange, FailureKind::ReplyTooLarge, message).at("keys_only")
     }
 
     /// The reply would not fit into one message.
@@ -378,7 +377,7 @@ impl Failure {
             "the values exceed the reply limit of {BATCH_REPLY_BYTES_MAX} bytes; request fewer \
              keys"
         );
-        Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("keys")
+        Failure::new(Code::OutOfRange, FailureKind::ReplyTooLarge, message).at("keys")
     }
 
     /// A single *bundle* (the registers of one partition key, stored as one object) does not fit into a reply, because the reply repeats
@@ -387,7 +386,7 @@ impl Failure {
         let message = "the registers of this bundle do not fit into one reply, because each \
                        register repeats the bundle's key; set `sort_prefix`, or read the \
                        registers individually";
-        Failure::new(Code::OutOfRange, "REPLY_TOO_LARGE", message).at("sort_prefix")
+        Failure::new(Code::OutOfRange, FailureKind::ReplyTooLarge, message).at("sort_prefix")
     }
 
     /// The request exceeds the size limit and was not read.
@@ -416,7 +415,7 @@ impl Failure {
 
     /// This server does not support the call.
     pub fn not_served(message: impl Into<String>) -> Failure {
-        Failure::new(Code::Unimplemented, "NOT_SERVED", message)
+        Failure::new(Code::Unimplemented, FailureKind::NotServed, message)
     }
 
     /// The requested data must not leave these regions.
@@ -431,7 +430,7 @@ impl Failure {
                 regions,
                 ..Details::default()
             })),
-            ..Failure::new(Code::PermissionDenied, "RESIDENCY", message)
+            ..Failure::new(Code::PermissionDenied, FailureKind::Residency, message)
         }
     }
 
@@ -441,17 +440,17 @@ impl Failure {
             "keyspace `{restricted}` is restricted, and keyspace `{other}` has different regions, so one transaction cannot use \
              both; give them the same regions, or use separate transactions"
         );
-        Failure::new(Code::PermissionDenied, "RESIDENCY", message).at("items")
+        Failure::new(Code::PermissionDenied, FailureKind::Residency, message).at("items")
     }
 
     /// An edge site's data does not continue what the hub has received from that site.
     pub(crate) fn site_diverged(message: impl Into<String>) -> Failure {
-        Failure::new(Code::FailedPrecondition, "SITE_DIVERGED", message)
+        Failure::new(Code::FailedPrecondition, FailureKind::SiteDiverged, message)
     }
 
     /// An encryption key cannot be created or read now.
     pub fn key_unreachable(message: impl Into<String>) -> Failure {
-        Failure::new(Code::Unavailable, "KEY_UNREACHABLE", message)
+        Failure::new(Code::Unavailable, FailureKind::KeyUnreachable, message)
     }
 
     /// A request handler rejects a request for one of the core's reasons. Nothing was applied.
@@ -459,9 +458,16 @@ impl Failure {
         Failure::from_refusal(ClusterId(0), Refusal::not_applied(reason, message))
     }
 
+    /// The typed form of the field `reason`.
+    #[doc(hidden)]
+    pub fn kind(&self) -> FailureKind {
+        self.kind
+    }
+
     /// Whether the failure has this reason.
-    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
-        self.reason == reason.name()
+    #[doc(hidden)]
+    pub fn has_reason(&self, reason: Reason) -> bool {
+        self.kind == FailureKind::from(reason)
     }
 
     /// Whether the core has rejected a write only because the unique indexes of its keyspace have changed since it was planned.
@@ -475,7 +481,7 @@ impl Failure {
     pub fn internal(message: impl Into<String>) -> Failure {
         Failure {
             applied: Applied::Maybe,
-            ..Failure::new(Code::Internal, "INTERNAL", message)
+            ..Failure::new(Code::Internal, FailureKind::Internal, message)
         }
     }
 
@@ -503,14 +509,14 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
-        let (code, retry_after) = kind(refusal.reason);
+        let (code, retry_after) = code_and_delay(refusal.reason);
         let is_lost = refusal.reason == Reason::KeyspaceLost;
         let failure = Failure {
             applied: refusal.applied,
             etag: refusal.etag[..].into(),
             session_token: SessionToken::encode(cluster, &refusal.context)[..].into(),
             retry_after,
-            ..Failure::new(code, refusal.reason.name(), refusal.message)
+            ..Failure::new(code, refusal.reason.into(), refusal.message)
         };
         match is_lost {
             true => failure.with_cause(KEYSPACE_LOST),
@@ -655,12 +661,15 @@ impl Failure {
 
 impl From<Denial> for Failure {
     fn from(denial: Denial) -> Failure {
-        let unknown = |message| Failure::new(Code::Unavailable, "ACCESS_UNKNOWN", message);
+        let unknown =
+            |message| Failure::new(Code::Unavailable, FailureKind::AccessUnknown, message);
         match denial {
             Denial::Unauthenticated(advice) => {
-                Failure::new(Code::Unauthenticated, "UNAUTHENTICATED", advice)
+                Failure::new(Code::Unauthenticated, FailureKind::Unauthenticated, advice)
             }
-            Denial::NotGranted(what) => Failure::new(Code::PermissionDenied, "ACCESS_DENIED", what),
+            Denial::NotGranted(what) => {
+                Failure::new(Code::PermissionDenied, FailureKind::AccessDenied, what)
+            }
             Denial::Unknown => unknown(
                 "this node has not yet received the access rules from a majority of regions; \
                  send the request to another node, or connect as root",
@@ -671,7 +680,7 @@ impl From<Denial> for Failure {
             ),
             Denial::UnknownRegion(region) => Failure::new(
                 Code::Unavailable,
-                "ACCESS_UNKNOWN",
+                FailureKind::AccessUnknown,
                 format!(
                     "the access rules place the user in region `{region}`, which is not in this \
                      node's topology; nothing was applied, so send the request to another node, \
@@ -682,7 +691,7 @@ impl From<Denial> for Failure {
                 retry_after: Some(wait),
                 ..Failure::new(
                     Code::ResourceExhausted,
-                    "RATE_LIMITED",
+                    FailureKind::RateLimited,
                     "the user has exceeded their rate limit on this node; wait, then retry",
                 )
             },
@@ -691,7 +700,7 @@ impl From<Denial> for Failure {
 }
 
 /// The gRPC code and the retry delay of each reason. Unary calls and Pipes share this table.
-fn kind(reason: Reason) -> (Code, Option<Duration>) {
+fn code_and_delay(reason: Reason) -> (Code, Option<Duration>) {
     let after = |ms| Some(Duration::from_millis(ms));
     match reason {
         Reason::UnknownKeyspace => (Code::NotFound, None),
@@ -796,7 +805,9 @@ mod tests {
             (Reason::KeyspaceLost, Some(KEYSPACE_LOST)),
             (Reason::Damaged, None),
         ] {
-            let status = Failure::rejected(reason, "text").into_status(Hlc::ZERO);
+            let failure = Failure::rejected(reason, "text");
+            assert_eq!(failure.kind(), FailureKind::Core(Reason::Damaged));
+            let status = failure.into_status(Hlc::ZERO);
             let info = status.get_details_error_info().unwrap();
             assert_eq!(info.reason, "DAMAGED");
             assert_eq!(info.metadata.get("cause").map(String::as_str), cause);
@@ -877,7 +888,11 @@ mod tests {
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), count);
-        assert!(Reason::ALL.iter().all(|reason| kind(*reason).0 != Code::Ok));
+        assert!(
+            Reason::ALL
+                .iter()
+                .all(|reason| code_and_delay(*reason).0 != Code::Ok)
+        );
     }
 
     /// The name of a code in gRPC's spelling.
@@ -902,7 +917,7 @@ mod tests {
             row.unwrap_or_else(|| panic!("{name} has no row in {path}"))[start.len()..].to_owned()
         };
         for reason in Reason::ALL {
-            let (row, code) = (row(reason.name()), code_name(kind(reason).0));
+            let (row, code) = (row(reason.name()), code_name(code_and_delay(reason).0));
             assert!(row.starts_with(&format!("{code} | ")), "{row}");
         }
         for name in EDGE_REASONS {

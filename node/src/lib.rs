@@ -148,7 +148,7 @@ pub mod unstable {
         pub use crate::audit::subject::AuditSubject;
         pub use crate::dates::Dates;
         pub use crate::driver::budget::{BudgetPart, Charge};
-        pub use crate::failure::Failure;
+        pub use crate::failure::{Failure, FailureKind};
         pub use crate::http::endpoint::{Endpoint, EndpointBody, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
             Admitted, Client, InternalPage, InternalRow, InternalValue, KeyspaceFacts, LocalNode,
