@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hansa_consistency::unstable::Reason;
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::Level;
 use tokio::sync::watch;
@@ -68,7 +69,7 @@ impl Catalog {
 
     pub(crate) fn check_initialized(&self) -> Result<()> {
         match self.node.keyspace(rows::KEYSPACE) {
-            Err(it) if it.reason == "UNKNOWN_KEYSPACE" => Err(invalid(
+            Err(it) if it.has_reason(Reason::UnknownKeyspace) => Err(invalid(
                 "The DynamoDB API is not set up in this cluster; run `hansa dynamodb init`",
             )),
             other => Ok(other.map(drop)?),

@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use hansa_consistency::request::Applied;
-use hansa_node::unstable::endpoint::Failure;
+use hansa_consistency::unstable::Reason;
+use hansa_node::unstable::endpoint::{Failure, FailureKind};
 use serde_json::{Value as Json, json};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
@@ -234,42 +235,49 @@ pub(crate) fn index_error(failure: Failure) -> Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        let (kind, consequence) = match failure.reason {
+        let (kind, consequence) = match failure.kind() {
             _ if failure.applied == Applied::Maybe => {
                 (INTERNAL, "; the request may have been applied")
             }
-            "OVERLOADED" | "RATE_LIMITED" => (THROTTLING, ""),
-            "CONTENDED" => (CONFLICT, ""),
-            "UNAUTHENTICATED" => ("UnrecognizedClientException", ""),
-            "ACCESS_DENIED" | "RESIDENCY" => (ACCESS_DENIED, ""),
-            "UNKNOWN_KEYSPACE" => (NOT_FOUND, ""),
-            "CURSOR_TOO_OLD" => ("TrimmedDataAccessException", ""),
-            "CHANGE_REFUSED" => (LIMIT_EXCEEDED, ""),
-            "INVALID"
-            | "WRONG_TYPE"
-            | "NOT_UNIQUE"
-            | "LEVEL_NOT_SUPPORTED"
-            | "CURSOR_INVALID"
-            | "SESSION_LOST" => (VALIDATION, ""),
-            reason if reason.starts_with("SESSION_TOKEN") => (VALIDATION, ""),
+            FailureKind::Core(Reason::Overloaded) | FailureKind::RateLimited => (THROTTLING, ""),
+            FailureKind::Core(Reason::Contended) => (CONFLICT, ""),
+            FailureKind::Unauthenticated => ("UnrecognizedClientException", ""),
+            FailureKind::AccessDenied | FailureKind::Residency => (ACCESS_DENIED, ""),
+            FailureKind::Core(Reason::UnknownKeyspace) => (NOT_FOUND, ""),
+            FailureKind::CursorTooOld => ("TrimmedDataAccessException", ""),
+            FailureKind::ChangeRefused => (LIMIT_EXCEEDED, ""),
+            FailureKind::Core(Reason::Invalid)
+            | FailureKind::Core(Reason::WrongType)
+            | FailureKind::Core(Reason::NotUnique)
+            | FailureKind::Core(Reason::LevelNotSupported)
+            | FailureKind::CursorInvalid
+            | FailureKind::Core(Reason::SessionLost) => (VALIDATION, ""),
+            FailureKind::SessionTokenMalformed
+            | FailureKind::SessionTokenNewer
+            | FailureKind::SessionTokenOtherCluster => (VALIDATION, ""),
             _ => (UNAVAILABLE, "; nothing was applied"),
         };
         // The node's advice for these reasons names levels, request IDs and options that a DynamoDB client does not have.
-        let message = match failure.reason {
-            "QUORUM_UNREACHABLE" => {
+        let message = match failure.kind() {
+            FailureKind::Core(Reason::QuorumUnreachable) => {
                 "This node cannot reach a quorum of the regions that vote for this data; retry later, or use another region"
             }
-            "DEADLINE_EXCEEDED" | "UNKNOWN_OUTCOME" => {
+            FailureKind::Core(Reason::DeadlineExceeded)
+            | FailureKind::Core(Reason::UnknownOutcome) => {
                 "The request did not complete in time; try again"
             }
-            "CONTENDED" => "Other requests kept changing the item; try again",
-            "CURSOR_TOO_OLD" => {
+            FailureKind::Core(Reason::Contended) => {
+                "Other requests kept changing the item; try again"
+            }
+            FailureKind::CursorTooOld => {
                 "The position is older than the history of every region; start again at TRIM_HORIZON"
             }
-            "LEVEL_NOT_SUPPORTED" => {
+            FailureKind::Core(Reason::LevelNotSupported) => {
                 "The DynamoDB API requires stored format 4; upgrade all nodes, and remove any `format_max` setting"
             }
-            "TOO_STALE" => "This node has not heard from every region recently enough; retry later",
+            FailureKind::Core(Reason::TooStale) => {
+                "This node has not heard from every region recently enough; retry later"
+            }
             _ => &failure.message,
         };
         Error::new(kind, format!("{message} ({}{consequence})", failure.reason))

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hansa_consistency::unstable::SINGLE_USE_SEQ;
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
+use hansa_consistency::unstable::{Reason, SINGLE_USE_SEQ};
 use hansa_node::unstable::endpoint::{Client, Failure, InternalRow, LocalNode, TransactionRow};
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::pipe_reply::Body as Reply;
@@ -503,7 +503,7 @@ fn outcome_of(result: std::result::Result<Reply, Failure>) -> Result<(Swap, Byte
         Ok(Reply::Delete(it)) => (it.header, Bytes::new()),
         Ok(Reply::CompareAndSet(it)) => (it.header, it.etag),
         Ok(_) => return Err(unexpected()),
-        Err(mut failure) if failure.reason == "CONDITION_FAILED" => {
+        Err(mut failure) if failure.has_reason(Reason::ConditionFailed) => {
             let header = v1::ReplyHeader {
                 level: Level::Strong.into(),
                 session_token: Bytes::copy_from_slice(&failure.session_token),

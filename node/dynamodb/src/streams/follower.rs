@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use hansa_consistency::unstable::transaction::Observed;
-use hansa_node::unstable::endpoint::{InternalPage, LocalNode};
+use hansa_node::unstable::endpoint::{FailureKind, InternalPage, LocalNode};
 use hansa_proto::v1::ChangesRequest;
 use hansa_proto::v1::changes_request::From;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -271,7 +271,12 @@ impl Follower<'_> {
             ..Default::default()
         };
         let mut page = match node.internal_changes(request).await {
-            Err(it) if ["CURSOR_TOO_OLD", "CURSOR_INVALID"].contains(&it.reason) => {
+            Err(it)
+                if matches!(
+                    it.kind(),
+                    FailureKind::CursorTooOld | FailureKind::CursorInvalid
+                ) =>
+            {
                 return Ok(None);
             }
             page => page?,

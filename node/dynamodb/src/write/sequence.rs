@@ -6,6 +6,7 @@ use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::{Observed, Write};
 use hansa_node::unstable::endpoint::Failure;
 use hansa_proto::v1::ReplyHeader;
@@ -110,7 +111,7 @@ impl Sequence {
 
 /// The client has sent a single write, so its error must not name a transaction.
 fn error_of(mut failure: Failure) -> Error {
-    if failure.reason == "OVERLOADED" {
+    if failure.has_reason(Reason::Overloaded) {
         failure.message = "Too many writes are in progress on this node; retry later".to_owned();
     }
     failure.into()

@@ -109,7 +109,7 @@ pub(crate) fn error_of(failure: Failure, tables: &[Arc<Table>]) -> Error {
     let is_mixed = tables
         .windows(2)
         .any(|it| it[0].is_regional != it[1].is_regional);
-    if is_mixed && failure.reason == Reason::LevelNotSupported.name() {
+    if is_mixed && failure.has_reason(Reason::LevelNotSupported) {
         return invalid("A transaction cannot combine regional tables with other tables");
     }
     let locked: Vec<usize> = failure

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
+use hansa_consistency::unstable::Reason;
 use hansa_node::unstable::endpoint::KeyspaceFacts;
 use hansa_proto::v1::Level;
 
@@ -86,7 +87,7 @@ pub(super) async fn settings(call: &Call<'_>) -> Result<Settings> {
 pub(super) fn check_keyspace(call: &Call<'_>, name: &str) -> Result<KeyspaceFacts> {
     match call.service.node.keyspace(name) {
         Ok(facts) if facts.has_plain_strong_registers && name != rows::KEYSPACE => Ok(facts),
-        Err(failure) if failure.reason == "NOT_HERE" => Err(failure.into()),
+        Err(failure) if failure.has_reason(Reason::NotHere) => Err(failure.into()),
         _ => Err(invalid(format!(
             "Keyspace `{name}` does not exist or cannot hold tables; use a strong_only register keyspace without `ttl`, parts or `encrypted_by`, such as one from `hansa keyspace create NAME --type register --mixing strong_only`"
         ))),

@@ -8,7 +8,7 @@ use hansa_consistency::unstable::{Answer, Reason, Reply};
 use hansa_proto::v1;
 
 use super::Visible;
-use crate::failure::Failure;
+use crate::failure::{Failure, FailureKind};
 use crate::service::Edge;
 use crate::service::kv::fence;
 use crate::wire::{self, Options};
@@ -58,7 +58,7 @@ impl Edge {
         let latest = self.hlc().plus_ms(CLOCK_AHEAD_MAX_MS);
         let is_general = |failure: &&Failure| {
             concerns_node.into_iter().any(|it| failure.has_reason(it))
-                || failure.reason == "KEY_UNREACHABLE"
+                || failure.kind() == FailureKind::KeyUnreachable
                 || options.request_id.is_some_and(|it| it.issued > latest)
         };
         let mut failures = outcomes.iter().filter_map(|it| it.as_ref().err());
