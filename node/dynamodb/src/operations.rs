@@ -42,7 +42,7 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    pub(crate) fn check_size(self, bytes: usize) -> Result<()> {
+    fn check_size(self, bytes: usize) -> Result<()> {
         ensure!(
             self.content == Content::ManyItems || bytes <= ONE_ITEM_BYTES_MAX,
             invalid(format!(
@@ -58,16 +58,39 @@ impl Handler {
         Ok(())
     }
 
-    /// Serves a request, and records its outcome. Returns the JSON of the response.
-    pub(crate) async fn run<'a>(self, call: &'a Call<'a>, json: &'a [u8]) -> Result<Vec<u8>> {
-        self.check_size(json.len())
-            .inspect_err(|it| call.trail.end(it.reason))?;
+    /// Estimates the memory of the parsed form of a request's JSON, or of a piece of it.
+    pub(crate) fn parsed_bytes(self, json: &[u8]) -> usize {
         let expansion = match self.content {
             Content::ManyItems | Content::OneItem => ITEM_EXPANSION,
             Content::NoItems => DEFINITION_EXPANSION,
         };
-        let charged = call.memory.wait_for(parsed_bytes(json, expansion)).await;
+        parsed_bytes(json, expansion)
+    }
+
+    /// Checks the size of a request's JSON, and waits for the `needed` bytes of memory.
+    pub(crate) async fn charge(
+        self,
+        call: &Call<'_>,
+        json_bytes: usize,
+        needed: usize,
+    ) -> Result<()> {
+        self.check_size(json_bytes)?;
+        call.memory.wait_for(needed).await
+    }
+
+    /// Charges and serves a request, and records its outcome. Returns the JSON of the response.
+    pub(crate) async fn run<'a>(self, call: &'a Call<'a>, json: &'a [u8]) -> Result<Vec<u8>> {
+        let charged = self.charge(call, json.len(), self.parsed_bytes(json)).await;
         charged.inspect_err(|it| call.trail.end(it.reason))?;
+        self.run_charged(call, json).await
+    }
+
+    /// Like [`Handler::run`], for a request that has been charged.
+    pub(crate) async fn run_charged<'a>(
+        self,
+        call: &'a Call<'a>,
+        json: &'a [u8],
+    ) -> Result<Vec<u8>> {
         let response = (self.function)(call, json).await;
         call.trail.end(outcome(&response));
         Ok(response?.finish())

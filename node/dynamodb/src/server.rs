@@ -203,7 +203,7 @@ impl Service {
             .await?;
         let mut call = Call::begin(self, client, target, signature.region)?;
         // The signature covers the bytes that were sent, and the operation's size limit applies after decompression.
-        let decoded = encoding::decode(&head.headers, body, &call.memory).await;
+        let decoded = encoding::decode(&head.headers, body, handler, &call).await;
         let decoded = decoded.inspect_err(|it| call.trail.end(it.reason))?;
         let json: &[u8] = &decoded;
         call.attempt = attempt.unwrap_or(Attempt::ONLY);
@@ -214,7 +214,7 @@ impl Service {
         call.reads = self
             .read_options(head, headers)
             .inspect_err(|it| call.trail.end(it.reason))?;
-        let served = handler.run(&call, json).await;
+        let served = handler.run_charged(&call, json).await;
         self.add_session(&call, headers);
         served
     }

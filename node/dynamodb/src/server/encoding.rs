@@ -10,22 +10,50 @@ use http::header::CONTENT_ENCODING;
 use tokio::task::block_in_place;
 
 use super::error_of;
+use crate::call::Call;
 use crate::error::{Error, Result, SERIALIZATION, ensure, invalid};
 use crate::limits::DECOMPRESSED_BODY_BYTES_MAX;
-use crate::memory::Memory;
+use crate::operations::Handler;
 
-/// Reverses the header `Content-Encoding`. Authenticate the request first, because a small body can cause much work.
+/// Estimates the memory of the parsed form of the JSON that is written to it.
+struct Estimator {
+    handler: Handler,
+    parsed_bytes: usize,
+}
+
+impl Write for Estimator {
+    fn write(&mut self, json: &[u8]) -> io::Result<usize> {
+        self.parsed_bytes += self.handler.parsed_bytes(json);
+        Ok(json.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reverses the header `Content-Encoding`, and charges the request. Authenticate it first, because a small body can cause much work.
 pub(super) async fn decode<'a>(
     headers: &HeaderMap,
     body: &'a [u8],
-    memory: &Memory,
+    handler: Handler,
+    call: &Call<'_>,
 ) -> Result<Cow<'a, [u8]>> {
     if !is_gzip(headers)? {
+        handler
+            .charge(call, body.len(), handler.parsed_bytes(body))
+            .await?;
         return Ok(Cow::Borrowed(body));
     }
-    // The first pass only measures the JSON, so that the request holds none of it while it waits for memory.
-    let bytes = block_in_place(|| decompress(body, DECOMPRESSED_BODY_BYTES_MAX, &mut io::sink()))?;
-    memory.wait_for(bytes).await?;
+    // The first pass only measures the JSON. The request then waits once for all of its memory, because it cannot wait while it holds much.
+    let mut estimator = Estimator {
+        handler,
+        parsed_bytes: 0,
+    };
+    let bytes = block_in_place(|| decompress(body, DECOMPRESSED_BODY_BYTES_MAX, &mut estimator))?;
+    handler
+        .charge(call, bytes, bytes + estimator.parsed_bytes)
+        .await?;
     let mut json = Vec::with_capacity(bytes);
     block_in_place(|| decompress(body, bytes, &mut json))?;
     Ok(Cow::Owned(json))
@@ -72,8 +100,9 @@ mod tests {
     use http::header::CONTENT_ENCODING;
     use http::{HeaderMap, HeaderValue};
 
-    use super::{decompress, is_gzip};
+    use super::{Estimator, decompress, is_gzip};
     use crate::error::{Result, SERIALIZATION, VALIDATION};
+    use crate::operations;
 
     const LIMIT: usize = 100_000;
 
@@ -110,6 +139,19 @@ mod tests {
             assert_eq!(error.kind, VALIDATION);
             assert!(error.message.contains(&codings.join(", ")), "{error:?}");
         }
+    }
+
+    #[test]
+    fn compressed_json_gets_the_estimate_of_its_plain_form() {
+        let handler = operations::handler("DynamoDB_20120810.PutItem").unwrap();
+        let json = br#"{"N":"1234567890"},"#.repeat(LIMIT / 20);
+        let mut estimator = Estimator {
+            handler,
+            parsed_bytes: 0,
+        };
+        decompress(&gzip(&json), LIMIT, &mut estimator).unwrap();
+        let plain = handler.parsed_bytes(&json);
+        assert!((plain - plain / 100..=plain).contains(&estimator.parsed_bytes));
     }
 
     #[test]
