@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::{Bound, RangeInclusive};
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{Order, ShardId};
@@ -28,8 +28,19 @@ use crate::store::{Engine, StoreError};
 /// copied, so that a backup of many shards does not cause many small flushes.
 pub(super) const COPY_BYTES_MAX: usize = 4 << 20;
 
-/// The pause between two checks whether frozen views have been closed.
-const RECHECK_AFTER: Duration = Duration::from_millis(20);
+/// Notified when a frozen view of any store closes. A view closes while it holds the lock.
+static CLOSED: (Mutex<()>, Condvar) = (Mutex::new(()), Condvar::new());
+
+/// Keeps a view's entry in `Db::frozen_views` alive until it is dropped.
+struct OpenView(Option<Arc<()>>);
+
+impl Drop for OpenView {
+    fn drop(&mut self) {
+        let _closing = lock(&CLOSED.0);
+        drop(self.0.take());
+        CLOSED.1.notify_all();
+    }
+}
 
 /// The records of one family.
 struct Records {
@@ -113,7 +124,7 @@ pub(super) struct FrozenView {
     shards: ShardRange,
     db: Arc<Db>,
     /// Dropped after the tables, so that an erasure waits until their files are deleted.
-    _open: Arc<()>,
+    _open: OpenView,
 }
 
 impl FrozenView {
@@ -141,7 +152,7 @@ impl FrozenView {
             families,
             shards,
             db: Arc::clone(db),
-            _open: open,
+            _open: OpenView(Some(open)),
         }
     }
 
@@ -205,15 +216,13 @@ impl Db {
 
     /// Waits for the existing frozen views to close. Returns whether all of them were closed in time.
     pub(super) fn await_frozen_views(&self, patience: Duration) -> bool {
-        let (views, began) = (lock(&self.frozen_views).clone(), Instant::now());
+        let views = lock(&self.frozen_views).clone();
         let is_open = |view: &Weak<()>| view.strong_count() > 0;
-        while views.iter().any(is_open) {
-            if began.elapsed() >= patience {
-                return false;
-            }
-            std::thread::sleep(RECHECK_AFTER);
-        }
-        true
+        let waited = CLOSED
+            .1
+            .wait_timeout_while(lock(&CLOSED.0), patience, |_| views.iter().any(is_open));
+        let (_closing, wait) = waited.unwrap_or_else(PoisonError::into_inner);
+        !wait.timed_out()
     }
 }
 
