@@ -14,6 +14,7 @@ use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{self, Level};
+use hansa_test_support::eventually;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -235,16 +236,9 @@ impl Cluster {
     }
 }
 
-/// Polls until `look` succeeds. After the timeout, fails with the last error.
+/// Like [`eventually`], for any type of error.
 pub(crate) async fn until<T, E: std::fmt::Debug>(look: impl AsyncFn() -> Result<T, E>) -> T {
-    let begun = std::time::Instant::now();
-    loop {
-        match look().await {
-            Ok(found) => return found,
-            Err(seen) => assert!(begun.elapsed() < PATIENCE, "{seen:?}"),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually(async || look().await.map_err(|seen| format!("{seen:?}"))).await
 }
 
 /// A client of one node.
