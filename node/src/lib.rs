@@ -152,7 +152,7 @@ pub mod unstable {
         pub use crate::http::endpoint::{Endpoint, EndpointBody, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
             Admitted, Client, InternalPage, InternalRow, InternalValue, KeyspaceFacts, LocalNode,
-            LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Payer, Tables, TransactionRow, level_name,
+            LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Tables, TransactionRow, level_name,
         };
     }
 }

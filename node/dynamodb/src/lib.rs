@@ -19,6 +19,7 @@
 //! | `expression.rs` | Expressions |
 //! | `table.rs`, `records.rs` | The stored forms of definitions, items and stream records |
 //! | `invalid_rows.rs` | Rows of a table that are not valid items |
+//! | `lock.rs` | Locking a mutex |
 //! | `memory.rs` | A request's charge in the node's memory budget |
 //! | `native.rs` | The node's operations |
 //! | `format.rs` | The switch to stored format 5 |
@@ -49,6 +50,7 @@ mod future_times;
 mod invalid_rows;
 mod item;
 mod limits;
+mod lock;
 mod maintenance;
 mod memory;
 mod native;

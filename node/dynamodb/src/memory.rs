@@ -3,12 +3,13 @@
 //! The node charges the body and the finished response. This charge covers the memory in between: the parsed request, and the stored
 //! values that it keeps while it waits. A write is charged before it takes effect, so a rejection means that the attempt applied nothing.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use hansa_node::unstable::endpoint::{BudgetPart, Charge, Client, LocalNode, Payer};
+use hansa_node::unstable::endpoint::{BudgetPart, Charge, Client, LocalNode};
 
 use crate::error::{Error, Result, ensure};
 use crate::limits::WAITING_REQUEST_BYTES_MAX;
+use crate::lock::lock;
 
 /// The copies of a request's JSON: its deferred parts, the stored forms of its items, and the native requests.
 const JSON_COPIES: usize = 3;
@@ -25,15 +26,13 @@ pub(crate) fn parsed_bytes(json: &[u8], expansion: usize) -> usize {
 
 pub(crate) struct Memory {
     node: LocalNode,
-    client: Client,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
     /// The bytes that the request has added. They can exceed the limit for one charge.
     needed: usize,
-    charge: Option<Charge>,
+    charge: Charge,
 }
 
 impl State {
@@ -41,7 +40,7 @@ impl State {
     /// run one at a time.
     fn try_add(&mut self, bytes: usize) -> bool {
         let total = (self.needed + bytes).min(LocalNode::CHARGE_BYTES_MAX);
-        let fits = bytes == 0 || self.charge.as_mut().is_some_and(|it| it.try_grow_to(total));
+        let fits = bytes == 0 || self.charge.try_grow_to(total);
         if fits {
             self.needed += bytes;
         }
@@ -50,17 +49,12 @@ impl State {
 }
 
 impl Memory {
-    /// Has no charge until the first call of [`Memory::wait_for`].
     pub(crate) fn new(node: &LocalNode, client: &Client) -> Memory {
+        let charge = node.empty_charge(client, BudgetPart::Replies);
         Memory {
             node: node.clone(),
-            client: client.clone(),
-            state: Mutex::default(),
+            state: Mutex::new(State { needed: 0, charge }),
         }
-    }
-
-    fn with_state<T>(&self, access: impl FnOnce(&mut State) -> T) -> T {
-        access(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Counts a rejection, and returns its `ThrottlingException`.
@@ -70,32 +64,34 @@ impl Memory {
 
     /// Adds memory that the request can do without, for example by ending a batch early.
     pub(crate) fn try_add(&self, bytes: usize) -> bool {
-        self.with_state(|it| {
-            bytes <= LocalNode::CHARGE_BYTES_MAX.saturating_sub(it.needed) && it.try_add(bytes)
-        })
+        let mut state = lock(&self.state);
+        bytes <= LocalNode::CHARGE_BYTES_MAX.saturating_sub(state.needed) && state.try_add(bytes)
     }
 
     /// Adds memory that the request needs, without waiting. On an idle node, this always succeeds.
     pub(crate) fn require(&self, bytes: usize) -> Result<()> {
-        ensure!(self.with_state(|it| it.try_add(bytes)), self.exhausted());
+        let fits = lock(&self.state).try_add(bytes);
+        ensure!(fits, self.exhausted());
         Ok(())
     }
 
-    /// Like [`Memory::require`], but a request that is still small waits briefly. It releases its charge first, so that waiting requests
-    /// cannot block each other.
+    /// Like [`Memory::require`], but a request that is still small waits briefly.
     pub(crate) async fn wait_for(&self, bytes: usize) -> Result<()> {
-        let to_wait_for = self.with_state(|it| {
-            if it.try_add(bytes) {
-                return Ok(None);
+        let waiting = {
+            let mut state = lock(&self.state);
+            if state.try_add(bytes) {
+                return Ok(());
             }
-            ensure!(it.needed <= WAITING_REQUEST_BYTES_MAX, self.exhausted());
-            (it.needed, it.charge) = (it.needed + bytes, None);
-            Ok(Some(it.needed))
-        })?;
-        if let Some(total) = to_wait_for {
-            let payer = Payer::Client(&self.client);
-            let charge = self.node.charge(payer, BudgetPart::Replies, total).await?;
-            self.with_state(|it| it.charge = Some(charge));
+            ensure!(state.needed <= WAITING_REQUEST_BYTES_MAX, self.exhausted());
+            state.needed += bytes;
+            let total = state.needed;
+            state.charge.release_and_wait(total, LocalNode::MEMORY_WAIT)
+        };
+        let charge = waiting.await.ok_or_else(|| self.exhausted())?;
+        let mut state = lock(&self.state);
+        // Another item of a batch may have taken a larger charge meanwhile.
+        if charge.bytes() > state.charge.bytes() {
+            state.charge = charge;
         }
         Ok(())
     }

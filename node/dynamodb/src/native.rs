@@ -1,6 +1,6 @@
 //! Typed native operations that share one client and one deadline.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use hansa_proto::v1::{self, Level};
 
 use crate::error::{Error, Result, ensure};
 use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES};
+pub(crate) use crate::lock::lock;
 use crate::memory::Memory;
 use crate::table::Address;
 
@@ -33,11 +34,6 @@ const STRONG_PAGE_BYTES: usize = 4 * READ_BYTES;
 /// The sessions of request IDs that no write is using, each with its next number. They are reused, because a row remembers each session
 /// that has written it.
 static IDLE_SESSIONS: Mutex<Vec<(u64, u32)>> = Mutex::new(Vec::new());
-
-/// Ignores poisoning. No lock of this crate is held across a step that could leave its data invalid.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[derive(Clone)]
 pub(crate) struct Native {

@@ -186,6 +186,17 @@ impl Budget {
         }
     }
 
+    /// A charge of no bytes, which can grow.
+    pub(crate) fn empty_charge(self: &Arc<Budget>, part: BudgetPart, caller: Caller) -> Charge {
+        Charge {
+            budget: Arc::clone(self),
+            part,
+            caller,
+            bytes: 0,
+            is_reserved: true,
+        }
+    }
+
     pub(crate) fn try_charge(
         self: &Arc<Budget>,
         part: BudgetPart,
@@ -399,6 +410,20 @@ impl Charge {
         if !self.is_reserved || pool.has_small_waiters.load(Ordering::SeqCst) {
             self.budget.serve_waiters(self.part);
         }
+    }
+
+    /// Releases the charge now, and returns the wait for its replacement. Holders that cannot grow use this, because they would block each
+    /// other if they waited with their charges. The wait does not borrow the charge, which can therefore be behind a lock.
+    ///
+    /// The replacement has `bytes`, or the limit for one charge if that is less. It is `None` after `patience`.
+    pub fn release_and_wait(
+        &mut self,
+        bytes: usize,
+        patience: Duration,
+    ) -> impl Future<Output = Option<Charge>> + use<> {
+        let (budget, part, caller) = (Arc::clone(&self.budget), self.part, self.caller);
+        *self = budget.empty_charge(part, caller);
+        async move { budget.wait(part, caller, bytes, patience).await }
     }
 
     /// Replaces the estimate for a request with its actual size, but with at most [`CHARGE_BYTES_MAX`]. If the charge cannot grow, the

@@ -36,6 +36,14 @@ struct Values {
     discarded: BTreeMap<Row, usize>,
 }
 
+impl Values {
+    fn clear(&mut self) {
+        self.kept.clear();
+        self.discarded.clear();
+        self.kept_bytes = 0;
+    }
+}
+
 /// A group that needs more than the largest charge takes that charge, so such groups run one at a time.
 fn charge_for(bytes: usize) -> usize {
     (COPIES * bytes).min(CHARGE_BYTES_MAX)
@@ -44,7 +52,7 @@ fn charge_for(bytes: usize) -> usize {
 impl GroupMemory {
     pub(crate) fn new(budget: &Arc<Budget>, caller: Caller) -> Arc<GroupMemory> {
         Arc::new(GroupMemory(Mutex::new(Values {
-            charge: budget.force(BudgetPart::Transactions, caller, 0),
+            charge: budget.empty_charge(BudgetPart::Transactions, caller),
             kept: BTreeMap::new(),
             kept_bytes: 0,
             discarded: BTreeMap::new(),
@@ -119,16 +127,12 @@ impl GroupMemory {
     /// Releases the charge, and waits up to `patience` for one that covers values of this size. The group must have dropped its values.
     /// Returns whether it got the charge.
     pub(crate) async fn reserve(&self, bytes: usize, patience: Duration) -> bool {
-        let (budget, caller) = {
+        let waiting = {
             let mut values = lock(&self.0);
-            values.kept.clear();
-            values.discarded.clear();
-            values.kept_bytes = 0;
-            values.charge.shrink_to(0);
-            (Arc::clone(&values.charge.budget), values.charge.caller)
+            values.clear();
+            values.charge.release_and_wait(charge_for(bytes), patience)
         };
-        let (part, bytes) = (BudgetPart::Transactions, charge_for(bytes));
-        let Some(charge) = budget.wait(part, caller, bytes, patience).await else {
+        let Some(charge) = waiting.await else {
             return false;
         };
         lock(&self.0).charge = charge;

@@ -30,6 +30,12 @@ struct Charges {
 }
 
 impl Charges {
+    fn results(&mut self) -> &mut Charge {
+        let (budget, caller) = (&self.request.budget, self.request.caller);
+        self.results
+            .get_or_insert_with(|| budget.empty_charge(BudgetPart::Replies, caller))
+    }
+
     fn try_cover(&mut self, bytes: usize) -> bool {
         // The request's own charge covers small results.
         if bytes <= REQUEST_BASE_BYTES / 2 {
@@ -37,14 +43,7 @@ impl Charges {
         }
         // Grow in steps, so that most of the small results of a batch do not touch the budget.
         let bytes = bytes.next_multiple_of(REQUEST_BASE_BYTES);
-        if let Some(results) = &mut self.results {
-            return results.try_grow_to(bytes);
-        }
-        self.results =
-            self.request
-                .budget
-                .try_charge(BudgetPart::Replies, self.request.caller, bytes);
-        self.results.is_some()
+        self.results().try_grow_to(bytes)
     }
 }
 
@@ -102,16 +101,14 @@ impl RequestMemory {
 
     /// Releases the charge for the results, and waits for a new one. Returns false after `patience`.
     pub(crate) async fn reserve_results(&self, bytes: usize, patience: Duration) -> bool {
-        let (budget, caller) = {
+        let bytes = bytes.next_multiple_of(REQUEST_BASE_BYTES);
+        let waiting = {
             let mut charges = lock(&self.0);
             // Ignore late results of the previous attempt, which would take a new charge.
-            (charges.results, charges.needed_max) = (None, 0);
-            (Arc::clone(&charges.request.budget), charges.request.caller)
+            charges.needed_max = 0;
+            charges.results().release_and_wait(bytes, patience)
         };
-        let bytes = bytes.next_multiple_of(REQUEST_BASE_BYTES);
-        let results = budget
-            .wait(BudgetPart::Replies, caller, bytes, patience)
-            .await;
+        let results = waiting.await;
         let is_granted = results.is_some();
         lock(&self.0).results = results;
         is_granted

@@ -172,6 +172,19 @@ async fn request_that_exceeds_its_estimate_waits_for_the_rest() {
     );
 }
 
+#[tokio::test]
+async fn charges_that_cannot_grow_do_not_block_each_other_while_they_wait() {
+    let budget = Budget::new(Gauge::default());
+    let [mut first, mut second] = [(); 2].map(|()| budget.empty_charge(Replies, Caller::fresh()));
+    assert!(first.try_grow_to(12 * MIB) && second.try_grow_to(12 * MIB));
+    assert!(!first.try_grow_to(CHARGE_BYTES_MAX));
+    let waits = [&mut first, &mut second].map(|it| it.release_and_wait(CHARGE_BYTES_MAX, LONG));
+    assert_eq!(budget.charged.get(), 0);
+    for wait in waits {
+        assert_eq!(wait.await.unwrap().bytes(), CHARGE_BYTES_MAX);
+    }
+}
+
 fn row(number: usize) -> Row {
     Row::new(KeyspaceId(0), 1, number.to_string().as_bytes(), b"", None).unwrap()
 }

@@ -22,7 +22,6 @@ use hansa_consistency::session::{Context, SessionToken};
 use hansa_proto::v1;
 
 pub use self::internal::{InternalPage, InternalRow, InternalValue, MERGED_ROW_PREFIX};
-pub use self::memory::Payer;
 pub use self::operations::{LoggedPage, LoggedValue, TransactionRow};
 pub use self::tables::Tables;
 use super::admission::Admission;

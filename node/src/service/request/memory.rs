@@ -79,7 +79,7 @@ impl Edge {
 
     /// The memory of a request that has no body.
     pub(crate) fn memory_without_body(&self, caller: Caller) -> Arc<RequestMemory> {
-        RequestMemory::new(self.budget().force(BudgetPart::Requests, caller, 0))
+        RequestMemory::new(self.budget().empty_charge(BudgetPart::Requests, caller))
     }
 
     /// Counts a rejection by the memory budget, and returns its error.

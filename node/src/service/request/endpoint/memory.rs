@@ -1,46 +1,26 @@
 //! An endpoint's access to the node's memory budget (`driver/budget.rs`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use axum::http::{Extensions, HeaderMap};
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body;
 
 use super::{Client, LocalNode};
-use crate::access::Credentials;
 use crate::driver::{BudgetPart, Charge};
 use crate::failure::Failure;
 use crate::limits::{CHARGE_BYTES_MAX, MEMORY_WAIT, READ_CHARGE_BYTES_MAX};
-
-/// The caller whose share of the memory budget a charge uses.
-#[derive(Clone, Copy)]
-#[non_exhaustive]
-pub enum Payer<'a> {
-    /// An identified client.
-    Client(&'a Client),
-    /// A caller that is not identified yet. Holds the extensions of its HTTP request, which name the connection.
-    Connection(&'a Extensions),
-}
 
 impl LocalNode {
     /// The limit for one charge, in bytes.
     pub const CHARGE_BYTES_MAX: usize = CHARGE_BYTES_MAX;
 
-    /// Waits briefly for a charge of `bytes`, or of the limit for one charge if that is less. Fails with `OVERLOADED` after that wait.
-    pub async fn charge(
-        &self,
-        payer: Payer<'_>,
-        part: BudgetPart,
-        bytes: usize,
-    ) -> Result<Charge, Failure> {
-        let caller = match payer {
-            Payer::Client(client) => client.0.caller,
-            Payer::Connection(extensions) => {
-                Credentials::of(extensions, &HeaderMap::new()).connection
-            }
-        };
-        let charge = self.0.budget().wait(part, caller, bytes, MEMORY_WAIT).await;
-        charge.ok_or_else(|| self.out_of_memory())
+    /// How long a request may wait for a charge.
+    pub const MEMORY_WAIT: Duration = MEMORY_WAIT;
+
+    /// A charge of no bytes, which can grow within the client's share of a part.
+    pub fn empty_charge(&self, client: &Client, part: BudgetPart) -> Charge {
+        self.0.budget().empty_charge(part, client.0.caller)
     }
 
     /// Runs a read like [`LocalNode::call`], and charges its results to the client until it returns. Returns `None`, without waiting, if
