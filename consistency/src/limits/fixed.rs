@@ -20,6 +20,7 @@
 //! | `STALL_MAX`, `RECOVERY_MAX` | They specify availability, and no replica reads them. |
 //! | `ENDS_MAX`, `REQUEST_ID_LINK_BYTES_MIN`, `REQUEST_IDS_PER_PAGE`, `RIVALS_AT_ONCE` | They belong to expiries in streams, links and transaction coordinators, which are outside the replica. |
 //! | `GROUP_MEMBERS_MAX`, `GROUP_ROWS_MAX`, `GROUP_BYTES_MAX` | They end a group of transactions outside the replica. `tests/integration/contended/sale.rs` exceeds each of them. |
+//! | `GROUP_READ_BYTES_MAX` | It ends a group whose values a node charges to its memory budget. `node/src/grpc/tests/transactions.rs` exceeds it. |
 //! | `PAGE_ROWS_MAX`, `PINS_MAX`, `REPLACED_MAX`, `RECORD_ATTEMPTS_MAX`, `EPOCHS_MAX`, `EARLIER_RESTORES_MAX`, `DISCARDED_AT_ONCE` | They belong to the link of edge sites, which is outside the replica. |
 //! | `SMALL_ROW_BYTES` | It decides only which rows of an endpoint a full disk accepts. |
 //! | `TURNS_MAX`, `HOT_ROWS_MAX`, `LANES_KEPT` | They limit only the hints by which transactions take turns. |

@@ -18,6 +18,10 @@ pub(crate) const GROUP_ROWS_MAX: usize = 512;
 /// Bytes that those transactions write, unless the first one alone writes more. The intents of several groups then fit on one row.
 pub(crate) const GROUP_BYTES_MAX: usize = INTENT_BYTES_MAX / 4;
 
+/// Bytes of the values that those transactions read, unless the first one alone reads more. Two copies of them fit into the largest
+/// charge of a node's memory budget.
+pub(crate) const GROUP_READ_BYTES_MAX: usize = 12 << 20;
+
 /// Milliseconds that each further transaction of an attempt adds to the timeout of its intents.
 pub(crate) const INTENT_MS_PER_MEMBER: u64 = 5;
 

@@ -103,6 +103,14 @@ pub trait Host: Sync {
     /// Whether the keyspace's data has been deleted. This must be false for a keyspace that this node has not learned of yet.
     fn is_purged(&self, keyspace: KeyspaceId) -> bool;
 
+    /// Whether the host has failed a read with `OVERLOADED` because the group's values exceed its limit for one group.
+    fn has_too_many_values(&self) -> bool {
+        false
+    }
+
+    /// Reports that the group has dropped the values that it has read.
+    fn release_values(&self) {}
+
     /// The protocol rules in force.
     fn rules(&self) -> Rules {
         Rules::default()
@@ -123,6 +131,12 @@ pub trait Member: Send + Sync {
         &mut self,
         values: &[Observed],
     ) -> impl Future<Output = Result<Verdict, Refusal>> + Send;
+
+    /// The targets that had large values when this group or an earlier one read them, each with the size of its value in bytes. The sizes
+    /// decide only which calls share a group.
+    fn large_values(&mut self) -> Vec<(Row, usize)> {
+        Vec::new()
+    }
 
     /// Reports that an attempt is about to send prepares, in which the transaction has this ID.
     fn note_attempt(&mut self, id: TransactionId);

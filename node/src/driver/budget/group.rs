@@ -34,13 +34,21 @@ struct Values {
     kept_bytes: usize,
     /// The size of each row whose value was discarded in the current round.
     discarded: BTreeMap<Row, usize>,
+    /// The latest size of each large value that the group has read, in any round.
+    sizes: BTreeMap<Row, usize>,
+    /// Whether a value was discarded while the group's values exceeded [`TRANSACTION_GROUP_READ_BYTES_MAX`].
+    has_too_many: bool,
 }
 
 impl Values {
     fn clear(&mut self) {
         self.kept.clear();
         self.discarded.clear();
-        self.kept_bytes = 0;
+        (self.kept_bytes, self.has_too_many) = (0, false);
+    }
+
+    fn total_bytes(&self) -> usize {
+        self.kept_bytes + self.discarded.values().sum::<usize>()
     }
 }
 
@@ -56,6 +64,8 @@ impl GroupMemory {
             kept: BTreeMap::new(),
             kept_bytes: 0,
             discarded: BTreeMap::new(),
+            sizes: BTreeMap::new(),
+            has_too_many: false,
         })))
     }
 
@@ -94,6 +104,7 @@ impl GroupMemory {
             return true;
         }
         let mut values = lock(&self.0);
+        values.sizes.insert(row.clone(), bytes);
         let before = values.kept.get(row).copied().unwrap_or(0);
         if bytes <= before {
             return true;
@@ -106,6 +117,8 @@ impl GroupMemory {
             values.kept.insert(row.clone(), bytes);
         } else {
             values.discarded.insert(row.clone(), bytes);
+            let is_over_limit = values.total_bytes() > TRANSACTION_GROUP_READ_BYTES_MAX;
+            values.has_too_many |= is_over_limit;
         }
         fits
     }
@@ -113,29 +126,39 @@ impl GroupMemory {
     /// If the round has discarded a value, the size of all values of the group.
     pub(crate) fn shortfall(&self) -> Option<usize> {
         let values = lock(&self.0);
-        let discarded: usize = values.discarded.values().sum();
-        (discarded > 0).then_some(values.kept_bytes + discarded)
+        (!values.discarded.is_empty()).then(|| values.total_bytes())
+    }
+
+    /// Whether the group's values have exceeded the limit for one group, so that waiting for memory would not help.
+    pub(crate) fn has_too_many_values(&self) -> bool {
+        lock(&self.0).has_too_many
     }
 
     /// The size of a row's value, whether it was kept or discarded. It is 0 for a small value.
     pub(crate) fn bytes_of(&self, row: &Row) -> usize {
+        lock(&self.0).sizes.get(row).copied().unwrap_or(0)
+    }
+
+    /// Whether the row's value was discarded, and has not been kept since.
+    pub(crate) fn lacks(&self, row: &Row) -> bool {
         let values = lock(&self.0);
-        let known = values.discarded.get(row).or(values.kept.get(row));
-        known.copied().unwrap_or(0)
+        values.sizes.get(row) > values.kept.get(row)
+    }
+
+    /// Keeps the charge for the next reads of a group that has dropped its values.
+    pub(crate) fn release_values(&self) {
+        lock(&self.0).clear();
     }
 
     /// Releases the charge, and waits up to `patience` for one that covers values of this size. The group must have dropped its values.
-    /// Returns whether it got the charge.
-    pub(crate) async fn reserve(&self, bytes: usize, patience: Duration) -> bool {
+    pub(crate) async fn reserve(&self, bytes: usize, patience: Duration) {
         let waiting = {
             let mut values = lock(&self.0);
             values.clear();
             values.charge.release_and_wait(charge_for(bytes), patience)
         };
-        let Some(charge) = waiting.await else {
-            return false;
-        };
-        lock(&self.0).charge = charge;
-        true
+        if let Some(charge) = waiting.await {
+            lock(&self.0).charge = charge;
+        }
     }
 }

@@ -199,7 +199,7 @@ async fn group_discards_values_that_do_not_fit_and_waits_for_their_size() {
     }
     assert!(!first.add_value(&row(count), MIB));
     assert_eq!(first.bytes_of(&row(count)), MIB);
-    assert!(!first.begin_round());
+    assert!(!first.begin_round() && first.has_too_many_values());
     assert_eq!(budget.charged.get(), CHARGE_BYTES_MAX as i64);
 
     assert!(second.begin_round());
@@ -209,7 +209,9 @@ async fn group_discards_values_that_do_not_fit_and_waits_for_their_size() {
     let mut waiting = pin!(second.reserve(MIB, LONG));
     assert!(waiting.as_mut().now_or_never().is_none());
     drop(first);
-    assert!(waiting.await);
-    assert!(second.add_value(&row(1), MIB));
+    assert!(second.lacks(&row(1)) && !second.has_too_many_values());
+    waiting.await;
+    assert_eq!(budget.charged.get(), 2 * MIB as i64);
+    assert!(second.add_value(&row(1), MIB) && !second.lacks(&row(1)));
     assert_eq!(budget.charged.get(), 2 * MIB as i64);
 }

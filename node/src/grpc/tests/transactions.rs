@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::access::rules::Rules;
 use crate::json::Messages;
+use crate::limits::TRANSACTION_GROUP_READ_BYTES_MAX;
 use crate::service::request::serve::RequestContext;
 
 pub(super) const MORE_KEYSPACES: &str = r#"
@@ -389,6 +390,29 @@ async fn a_transaction_cannot_read_more_than_it_can_write() {
     let replace = |count| many(count, json!({"found": true, "put": "small"}));
     assert_eq!(rejection(&node, replace(5)).await, "INVALID items");
     commit(&node, replace(4)).await;
+}
+
+#[tokio::test]
+async fn transactions_that_together_read_more_than_a_group_can_hold_all_commit() {
+    const VALUE_BYTES: usize = 1_000_000;
+    let node = start().await;
+    let members = TRANSACTION_GROUP_READ_BYTES_MAX / (4 * VALUE_BYTES) + 1;
+    let (mut kv, mut calls) = (node.kv().await, Vec::new());
+    for member in 0..members {
+        let mut items = vec![json!({"key": "shared", "put": "x"})];
+        for row in 0..4 {
+            let key = format!("{member}-{row}");
+            let large = put(key.as_bytes(), &vec![7; VALUE_BYTES]);
+            kv.put(large).await.unwrap();
+            items.push(json!({"key": key, "found": true}));
+        }
+        calls.push(send(&node, request(items.into())));
+    }
+    // All calls are queued for the shared row before the task of their group first runs.
+    for result in join_all(calls).await {
+        result.unwrap();
+    }
+    assert_eq!(node.edge.metrics.memory_rejections.get(), 0);
 }
 
 #[tokio::test]

@@ -41,9 +41,7 @@ impl NodeHost<'_> {
             let deadline = again.iter().map(|it| it.deadline).min().unwrap_or_default();
             let patience = deadline.saturating_sub(driver.monotonic()) / 2;
             // Without the charge, the members whose values are small can still continue.
-            if !memory.reserve(bytes, patience).await {
-                self.edge.metrics.memory_rejections.inc();
-            }
+            memory.reserve(bytes, patience).await;
             results = driver.submit_admitted(self.caller, again).await;
         }
         results
@@ -90,6 +88,16 @@ impl Host for NodeHost<'_> {
 
     fn is_purged(&self, keyspace: KeyspaceId) -> bool {
         super::purge::is_purged(&self.edge.names(), keyspace)
+    }
+
+    fn has_too_many_values(&self) -> bool {
+        GroupMemory::current().is_some_and(|it| it.has_too_many_values())
+    }
+
+    fn release_values(&self) {
+        if let Some(memory) = GroupMemory::current() {
+            memory.release_values();
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! Runs a transaction's function for the coordinator, which sees only ciphertext and only the core's errors, and passes on its reply.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::try_join_all;
+use hansa_consistency::key::Row;
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::transaction::{
     Call, Committed, Failed, Member, Observed, TransactionId, Verdict,
@@ -78,6 +80,8 @@ pub(super) struct NodeMember {
     /// The error that ended the evaluation.
     failure: Option<Failure>,
     has_attempts: bool,
+    /// The sizes of the large values that the call's groups have read. With them, a later group does not read more than it can keep.
+    large_values: BTreeMap<Row, usize>,
 }
 
 impl NodeMember {
@@ -96,6 +100,7 @@ impl NodeMember {
             reply_to: Some(reply_to),
             failure: None,
             has_attempts: false,
+            large_values: BTreeMap::new(),
         };
         (member, reply)
     }
@@ -152,15 +157,17 @@ impl NodeMember {
             }
             return failure;
         }
-        // If the call's own values can never fit, a retry would not help.
         if failed.refusal.reason == Reason::Overloaded
-            && failed.refusal.applied == Applied::No
             && let Some(memory) = GroupMemory::current()
         {
             let read = self.call.targets.iter().filter(|it| it.reads);
             let bytes: usize = read.map(|it| memory.bytes_of(&it.row)).sum();
-            if bytes > TRANSACTION_GROUP_READ_BYTES_MAX {
+            // If the call's own values can never fit, a retry would not help.
+            if bytes > TRANSACTION_GROUP_READ_BYTES_MAX && failed.refusal.applied == Applied::No {
                 return too_many_bytes(bytes, self.call.read_bytes_max);
+            }
+            if self.call.targets.iter().any(|it| memory.lacks(&it.row)) {
+                edge.metrics.memory_rejections.inc();
             }
         }
         let mut items = Vec::new();
@@ -200,6 +207,18 @@ impl Member for NodeMember {
         verdict.map_err(|it| {
             Refusal::not_applied(Reason::Invalid, self.failure.insert(it).message.clone())
         })
+    }
+
+    fn large_values(&mut self) -> Vec<(Row, usize)> {
+        if let Some(memory) = GroupMemory::current() {
+            for target in &self.call.targets {
+                let bytes = memory.bytes_of(&target.row);
+                if bytes > 0 {
+                    self.large_values.insert(target.row.clone(), bytes);
+                }
+            }
+        }
+        self.large_values.clone().into_iter().collect()
     }
 
     fn note_attempt(&mut self, _: TransactionId) {

@@ -1,6 +1,6 @@
 //! Evaluates the members of a group in order. Each member sees the writes of the members before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use super::reader::{Reader, Wanted};
 use super::{Coordinator, Participant};
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::limits::transactions::{GROUP_BYTES_MAX, GROUP_ROWS_MAX};
+use crate::limits::transactions::{GROUP_BYTES_MAX, GROUP_READ_BYTES_MAX, GROUP_ROWS_MAX};
 use crate::mutants::Mutant;
-use crate::unstable::Refusal;
 use crate::unstable::transaction::{
     Call, Host, Member, Observed, Target, TransactionId, Verdict, Write,
 };
+use crate::unstable::{Reason, Refusal};
 
 /// The evaluations of all members, and their combined effect on each row.
 #[derive(Default)]
@@ -258,23 +258,16 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             let random = self.steps().host.random();
             plan.provisional_etag = Bytes::copy_from_slice(&random.to_be_bytes());
         }
+        let host = self.reader.steps.host;
+        self.postpone_large_readers();
+        let (mut targets, mut records) = self.read_members(&mut plan).await;
+        // The reads have shown further sizes. The host may also still count the values of members that have left.
+        if self.postpone_large_readers() || host.has_too_many_values() {
+            plan.stored.clear();
+            host.release_values();
+            (targets, records) = self.read_members(&mut plan).await;
+        }
         let (members, mut is_full) = (std::mem::take(&mut self.members), false);
-        let targets = members.iter().map(|it| it.call.planned_targets());
-        let targets: Vec<Vec<Target>> = targets.collect();
-        let rows = members.iter().zip(&targets).map(|(it, targets)| {
-            let read = targets
-                .iter()
-                .filter(|it| it.reads)
-                .map(|it| it.row.clone());
-            (
-                read.chain([it.record.row.clone()]).collect(),
-                Arc::clone(&it.call),
-            )
-        });
-        let rows: Vec<(Vec<Row>, Arc<Call>)> = rows.collect();
-        // The reads check every session again. An older mark would report a loss to a session that began after that loss.
-        self.steps().summary.context.set_loss_mark(None);
-        let records = self.read_members(&rows, &mut plan).await;
         for ((mut participant, targets), record) in members.into_iter().zip(targets).zip(records) {
             let evaluated = match record {
                 Err(refusal) => Err(refusal),
@@ -308,19 +301,66 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     is_full = true;
                     self.postpone(participant);
                 }
+                Err(refusal)
+                    if refusal.reason == Reason::Overloaded
+                        && !plan.evaluations.is_empty()
+                        && host.has_too_many_values() =>
+                {
+                    is_full = true;
+                    self.postpone(participant);
+                }
                 Err(refusal) => self.fail(participant, refusal),
             }
         }
         plan
     }
 
-    /// Reads the rows of each member into the plan, in one round. The last of them is the member's record, which is returned unless a
-    /// read has failed.
+    /// Postpones the members from the first one whose known values do not fit into the group. The group's first member always stays, so
+    /// every group makes progress. Returns whether a member has left.
+    fn postpone_large_readers(&mut self) -> bool {
+        if self.members.len() < 2 || self.members.iter().any(|it| it.is_in_doubt) {
+            return false;
+        }
+        let (mut rows, mut bytes, mut fitting) = (BTreeSet::new(), 0, 1);
+        // The loop does not end early, because each member must note its sizes for its next group.
+        for (at, participant) in self.members.iter_mut().enumerate() {
+            for (row, size) in participant.member.large_values() {
+                if rows.insert(row) {
+                    bytes += size;
+                }
+            }
+            if bytes <= GROUP_READ_BYTES_MAX {
+                fitting = at + 1;
+            }
+        }
+        let has_excess = fitting < self.members.len();
+        for participant in self.members.split_off(fitting) {
+            self.postpone(participant);
+        }
+        has_excess
+    }
+
+    /// Reads the rows of all members into the plan, in one round. Returns each member's targets, and its record unless one of its reads
+    /// has failed.
     async fn read_members(
         &mut self,
-        rows: &[(Vec<Row>, Arc<Call>)],
         plan: &mut Plan,
-    ) -> Vec<Result<Observed, Refusal>> {
+    ) -> (Vec<Vec<Target>>, Vec<Result<Observed, Refusal>>) {
+        let targets = self.members.iter().map(|it| it.call.planned_targets());
+        let targets: Vec<Vec<Target>> = targets.collect();
+        let rows = self.members.iter().zip(&targets).map(|(it, targets)| {
+            let read = targets
+                .iter()
+                .filter(|it| it.reads)
+                .map(|it| it.row.clone());
+            (
+                read.chain([it.record.row.clone()]).collect(),
+                Arc::clone(&it.call),
+            )
+        });
+        let rows: Vec<(Vec<Row>, Arc<Call>)> = rows.collect();
+        // The reads check every session again. An older mark would report a loss to a session that began after that loss.
+        self.steps().summary.context.set_loss_mark(None);
         let wanted = rows
             .iter()
             .flat_map(|(rows, call)| rows.iter().map(|it| (it, &**call)));
@@ -333,7 +373,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             plan.stored.extend(rows.iter().cloned().zip(values));
             Ok(record)
         };
-        rows.iter().map(|it| record_of(&it.0)).collect()
+        (targets, rows.iter().map(|it| record_of(&it.0)).collect())
     }
 
     /// Returns a member's evaluation, and the targets of its values.
