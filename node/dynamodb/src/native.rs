@@ -169,20 +169,18 @@ impl Native {
         }))
     }
 
-    /// Runs a read within the memory budget. If its result does not fit, the read waits for `wait_for` bytes and runs again. Without
-    /// `wait_for`, it fails.
+    /// Runs a read within the memory budget. If its result does not fit, the read waits for `wait_for` bytes and runs again.
     async fn read(
         &self,
         request: &(dyn Fn() -> Result<Body> + Sync),
-        wait_for: Option<usize>,
+        wait_for: usize,
     ) -> Result<Reply> {
         if let (Some(client), Some(memory)) = (&self.client, &self.memory) {
             let body = request()?;
             if let Some(reply) = self.node.try_read(client, body).await? {
                 return Ok(reply);
             }
-            let bytes = wait_for.ok_or_else(|| memory.exhausted())?;
-            memory.wait_for(bytes).await?;
+            memory.wait_for(wait_for).await?;
         }
         let body = request()?;
         Ok(self.node.call(self.client.as_ref(), body).await?)
@@ -193,57 +191,39 @@ impl Native {
         address: &Address,
         options: v1::RequestOptions,
     ) -> Result<Version> {
-        self.read_row(address, options, Some(READ_BYTES)).await
+        let request = || self.get_request(address, options.clone());
+        version_of(self.read(&request, READ_BYTES).await?)
     }
 
-    /// Reads one of many rows that the request keeps. Fails without waiting if the value does not fit into the memory budget.
+    /// Reads one of many rows that the request keeps, and adds the size of its value to the request's memory. Returns `None`, without
+    /// waiting, if the value does not fit.
     pub(crate) async fn try_get(
         &self,
         address: &Address,
         options: v1::RequestOptions,
-    ) -> Result<Version> {
-        let version = self.read_row(address, options, None).await?;
-        if let (Some(memory), Some(value)) = (&self.memory, &version.value) {
-            ensure!(
-                memory.try_add(READ_COPIES * value.len()),
-                memory.exhausted()
-            );
-        }
-        Ok(version)
+    ) -> Result<Option<Version>> {
+        let (Some(client), Some(memory)) = (&self.client, &self.memory) else {
+            return self.get(address, options).await.map(Some);
+        };
+        let body = self.get_request(address, options)?;
+        let reply = self.node.try_read(client, body).await?;
+        let version = reply.map(version_of).transpose()?;
+        Ok(version.filter(|it| memory.try_add(it.value.as_ref().map_or(0, Bytes::len))))
     }
 
-    async fn read_row(
-        &self,
-        address: &Address,
-        options: v1::RequestOptions,
-        wait_for: Option<usize>,
-    ) -> Result<Version> {
-        let request = || -> Result<Body> {
-            let Address {
-                keyspace,
-                key,
-                sort,
-            } = address.clone();
-            Ok(Body::Get(v1::GetRequest {
-                keyspace,
-                key,
-                sort,
-                options: self.timed(options.clone())?,
-                ..Default::default()
-            }))
-        };
-        let Reply::Get(reply) = self.read(&request, wait_for).await? else {
-            return Err(unexpected());
-        };
-        let value = match reply.content {
-            Some(v1::get_reply::Content::Value(value)) if reply.found => Some(value),
-            _ => None,
-        };
-        Ok(Version {
-            value,
-            etag: reply.etag,
-            header: reply.header.unwrap_or_default(),
-        })
+    fn get_request(&self, address: &Address, options: v1::RequestOptions) -> Result<Body> {
+        let Address {
+            keyspace,
+            key,
+            sort,
+        } = address.clone();
+        Ok(Body::Get(v1::GetRequest {
+            keyspace,
+            key,
+            sort,
+            options: self.timed(options)?,
+            ..Default::default()
+        }))
     }
 
     pub(crate) async fn get_internal(
@@ -281,7 +261,7 @@ impl Native {
             Level::Strong => STRONG_PAGE_BYTES,
             _ => READ_BYTES,
         };
-        let (rows, next, header) = match self.read(&request, Some(wait_for)).await? {
+        let (rows, next, header) = match self.read(&request, wait_for).await? {
             Reply::Scan(it) => (it.rows, it.next_page_token, it.header),
             Reply::QueryIndex(it) => (it.rows, it.next_page_token, it.header),
             _ => return Err(unexpected()),
@@ -491,6 +471,21 @@ impl Native {
             )
             .await
     }
+}
+
+fn version_of(reply: Reply) -> Result<Version> {
+    let Reply::Get(reply) = reply else {
+        return Err(unexpected());
+    };
+    let value = match reply.content {
+        Some(v1::get_reply::Content::Value(value)) if reply.found => Some(value),
+        _ => None,
+    };
+    Ok(Version {
+        value,
+        etag: reply.etag,
+        header: reply.header.unwrap_or_default(),
+    })
 }
 
 fn outcome_of(result: std::result::Result<Reply, Failure>) -> Result<(Swap, Bytes)> {

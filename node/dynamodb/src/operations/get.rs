@@ -84,7 +84,10 @@ pub(super) async fn read(
     let admitted = call.admit(table, "get", options.level(), &[Verb::Get])?;
     let read = match may_wait {
         true => call.native.get(address, options).await,
-        false => call.native.try_get(address, options).await,
+        false => {
+            let tried = call.native.try_get(address, options).await;
+            tried.and_then(|it| it.ok_or_else(|| call.memory.exhausted()))
+        }
     };
     let version = end(admitted, read)?;
     call.note(&version.header);
