@@ -68,6 +68,14 @@ impl Memory {
         bytes <= LocalNode::CHARGE_BYTES_MAX.saturating_sub(state.needed) && state.try_add(bytes)
     }
 
+    /// Releases memory that the request has added.
+    pub(crate) fn release(&self, bytes: usize) {
+        let mut state = lock(&self.state);
+        let needed = state.needed.saturating_sub(bytes);
+        state.needed = needed;
+        state.charge.shrink_to(needed);
+    }
+
     /// Adds memory that the request needs, without waiting. On an idle node, this always succeeds.
     pub(crate) fn require(&self, bytes: usize) -> Result<()> {
         let fits = lock(&self.state).try_add(bytes);

@@ -22,17 +22,18 @@ def test_batch_of_ordinary_items_needs_one_request(eu, other_table, key):
     assert (len(reply["Responses"][other_table]), reply["UnprocessedKeys"]) == (100, {})
 
 
-def test_batch_beyond_the_budget_returns_items_in_every_response(eu, other_table, key):
-    requests = {other_table: {"Keys": put_items(eu, other_table, key, 40, LARGE), "ConsistentRead": True}}
-    pages = []
-    while requests:
-        reply = eu.batch_get_item(RequestItems=requests)
-        pages.append([int(it["r"]["N"]) for it in reply["Responses"][other_table]])
-        assert pages[-1]
-        requests = reply["UnprocessedKeys"]
-    # The items are within DynamoDB's limit of 16 MiB, so only the budget can split the batch.
-    assert len(pages) > 1
-    assert sorted(it for page in pages for it in page) == list(range(40))
+def test_batch_returns_16_mib_on_an_idle_node(eu, other_table, key):
+    request = {"Keys": put_items(eu, other_table, key, 45, LARGE), "ConsistentRead": True}
+    first = eu.batch_get_item(RequestItems={other_table: request})
+    second = eu.batch_get_item(RequestItems=first["UnprocessedKeys"])
+    pages = [[int(it["r"]["N"]) for it in reply["Responses"][other_table]] for reply in (first, second)]
+    # One more item would exceed 16 MiB.
+    assert (len(pages[0]), second["UnprocessedKeys"]) == (43, {})
+    assert sorted(pages[0] + pages[1]) == list(range(45))
+
+    # Only the selected attributes count.
+    projected = eu.batch_get_item(RequestItems={other_table: request | {"ProjectionExpression": "r"}})
+    assert (len(projected["Responses"][other_table]), projected["UnprocessedKeys"]) == (45, {})
 
 
 def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key):

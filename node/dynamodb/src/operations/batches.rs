@@ -1,21 +1,24 @@
 //! `BatchGetItem` and `BatchWriteItem`. Their items run concurrently. An item with a temporary error is returned as unprocessed, unless no
 //! item has succeeded.
 
+mod reader;
+
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use self::reader::Key;
 use super::capacity::{Consumed, collections, wants_collections};
-use super::get::{self, GetRequest};
+use super::get::GetRequest;
 use super::writes;
 use crate::call::{Call, Response};
 use crate::constraints::{Constraints, summary, table_name};
 use crate::error::{Error, Result, ensure, invalid};
 use crate::expression::{Names, check_styles};
-use crate::item::{self, Item, size_of};
-use crate::limits::{BATCH_GET_BYTES_MAX, BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
+use crate::item::{self, Item};
+use crate::limits::{BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
 use crate::parsing::{Deferred, Entries, List};
 use crate::table::Address;
 use crate::write::{Change, Mutation};
@@ -89,10 +92,6 @@ pub(super) fn check_distinct<'a>(
     Ok(())
 }
 
-fn is_overloaded<T>(result: &Result<T>) -> bool {
-    result.as_ref().is_err_and(Error::is_overloaded)
-}
-
 /// Fails with a permanent error of any item, or with the most doubtful error if all items have failed.
 fn check_progress<T>(results: &[Result<T>]) -> Result<()> {
     let errors = || results.iter().filter_map(|it| it.as_ref().err());
@@ -146,59 +145,35 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<Deferred<GetRequest>>) -> 
     let mut consumed = Consumed::new(&mut check, &batch.return_consumed_capacity);
     check_gets(&requests, check)?;
     let mut rows = Vec::new();
-    for (name, request) in &requests {
-        let request = request.decode()?;
+    for (name, deferred) in &requests {
+        let request = deferred.decode()?;
         let table = call.table(Some(name), request.is_consistent()).await?;
         for key in request.keys() {
-            rows.push((
-                Arc::clone(&table),
-                table.address_of_key(key)?,
-                request.is_consistent(),
-            ));
+            rows.push(Key {
+                request: deferred,
+                table: Arc::clone(&table),
+                address: table.address_of_key(key)?,
+                is_consistent: request.is_consistent(),
+            });
         }
     }
-    check_distinct(rows.iter().map(|it| &it.1), DUPLICATES)?;
-    let reads: Vec<_> = rows
-        .iter()
-        .map(|(table, address, is_consistent)| {
-            get::read(call, table, address, *is_consistent, false)
-        })
-        .collect();
-    let mut results = join_all(reads).await;
-    // Every response must make progress, so one item waits for memory if none has fit.
-    if results.iter().all(Result::is_err)
-        && let Some(index) = results.iter().position(is_overloaded)
-    {
-        let (table, address, is_consistent) = &rows[index];
-        results[index] = get::read(call, table, address, *is_consistent, true).await;
-    }
-    check_progress(&results)?;
+    check_distinct(rows.iter().map(|it| &it.address), DUPLICATES)?;
+    let items = reader::read(call, &rows).await?;
     let (mut response, mut unprocessed) = (Response::default(), Response::default());
-    let (mut read, mut bytes) = (rows.iter().zip(results), 0);
+    // Each item is dropped once the response has it, so one charge covers both.
+    let mut read = rows.iter().zip(items);
     response.begin_object("Responses");
     for (name, request) in &requests {
         let (request, mut keys) = (request.decode()?, Vec::new());
-        let projection = request.projection()?;
         response.begin_list(name);
-        for (key, ((table, address, is_consistent), result)) in request.keys().iter().zip(&mut read)
-        {
-            let selected = result
-                .ok()
-                .filter(|_| bytes <= BATCH_GET_BYTES_MAX)
-                .map(|it| get::select(it.as_ref(), projection.as_ref()))
-                .transpose()
-                .map_err(|_| table.invalid_row(&address.key, &address.sort))?;
-            bytes += selected
-                .as_ref()
-                .and_then(|it| it.0.as_ref())
-                .map_or(0, size_of);
-            let Some((item, size)) = selected.filter(|_| bytes <= BATCH_GET_BYTES_MAX) else {
+        for (key, (row, item)) in request.keys().iter().zip(&mut read) {
+            let Some(item) = item else {
                 keys.push(key);
                 continue;
             };
-            consumed.read(table, None, size, *is_consistent);
-            if let Some(item) = item {
-                response.push(&item);
+            consumed.read(&row.table, None, item.size, row.is_consistent);
+            if let Some(json) = item.json {
+                response.push_json(&json);
             }
         }
         response.end_list();
