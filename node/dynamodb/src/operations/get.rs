@@ -72,23 +72,15 @@ pub(super) fn select(
     ))
 }
 
-/// Without `may_wait`, the read fails at once if the item does not fit into the memory budget.
-pub(super) async fn read(
+async fn read(
     call: &Call<'_>,
     table: &Table,
     address: &Address,
     is_consistent: bool,
-    may_wait: bool,
 ) -> Result<Option<Bytes>> {
     let options = call.read_options(is_consistent);
     let admitted = call.admit(table, "get", options.level(), &[Verb::Get])?;
-    let read = match may_wait {
-        true => call.native.get(address, options).await,
-        false => {
-            let tried = call.native.try_get(address, options).await;
-            tried.and_then(|it| it.ok_or_else(|| call.memory.exhausted()))
-        }
-    };
+    let read = call.native.get(address, options).await;
     let version = end(admitted, read)?;
     call.note(&version.header);
     Ok(version.value)
@@ -105,7 +97,7 @@ pub(super) async fn get_item(call: &Call<'_>, request: GetRequest) -> Result<Res
     let (projection, is_consistent) = (request.projection()?, request.is_consistent());
     let table = call.table(Some(name), is_consistent).await?;
     let address = table.address_of_key(&request.key.unwrap_or_default())?;
-    let stored = read(call, &table, &address, is_consistent, true).await?;
+    let stored = read(call, &table, &address, is_consistent).await?;
     if projection.is_none()
         && !consumed.is_wanted
         && let Some(json) = stored
