@@ -97,8 +97,9 @@ async fn commit_batch(waiting: &mut Vec<Waiting>) {
             .into_iter()
             .map(|it| it.map(|images| (images, header.clone())))
             .collect(),
-        // Only the first mutation can have a record that is too large.
-        Err(error) if error.kind == VALIDATION => vec![Err(error)],
+        // Only the first mutation can have a record that is too large. The batch also runs within the limits of only the first request,
+        // so the others try again within their own.
+        Err(error) if error.kind == VALIDATION || error.is_overloaded() => vec![Err(error)],
         Err(error) => vec![Err(error); count],
     };
     for (answered, result) in waiting.drain(..results.len()).zip(results) {
