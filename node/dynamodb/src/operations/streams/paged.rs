@@ -377,6 +377,13 @@ impl Reader<'_, '_> {
             if reads.is_empty() {
                 return Ok(false);
             }
+            // Each entry can replace another row of about its size.
+            let (call, charged) = (self.rows.call, 2 * bytes);
+            if self.events.is_empty() {
+                call.memory.wait_for(charged).await?;
+            } else if !call.memory.try_add(charged) {
+                return Ok(false);
+            }
             for (entry, read) in rest.iter().zip(join_all(reads).await) {
                 let is_done = match read? {
                     Some((value, replaced)) => {
@@ -391,6 +398,7 @@ impl Reader<'_, '_> {
                 (next.entry, next.record) = (next.entry + 1, 0);
                 self.position.next = Some(next);
             }
+            call.memory.release(charged);
         }
         Ok(true)
     }
