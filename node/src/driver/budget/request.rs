@@ -87,6 +87,11 @@ impl RequestMemory {
         fits
     }
 
+    /// Charges results that do not come from the driver. Returns false if they must be discarded.
+    pub(crate) fn try_hold(&self, bytes: usize) -> bool {
+        lock(&self.0).try_cover(bytes)
+    }
+
     /// Charges an encoded reply, which may be larger than its results. Returns false if the reply must be discarded.
     pub(crate) fn add_reply(&self, bytes: usize) -> bool {
         let mut charges = lock(&self.0);

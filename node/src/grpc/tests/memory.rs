@@ -8,12 +8,13 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::*;
 use crate::access::rules::Rules;
-use crate::driver::{BudgetPart, Caller};
+use crate::driver::{BudgetPart, Caller, plain};
 use crate::http::outgoing::charge_response;
 use crate::limits::{
     BUDGET_PART_BYTES, BUDGET_UNREAD_BYTES, LIST_BYTES_MAX, LIST_MESSAGE_BYTES, SHORT_PAGE_ROWS,
 };
 use crate::service::request::serve::RequestContext;
+use crate::wire;
 
 fn many_items() -> v1::TransactRequest {
     v1::TransactRequest {
@@ -175,6 +176,28 @@ async fn read_whose_result_does_not_fit_waits_and_runs_again() {
         panic!("the read has failed");
     };
     assert_eq!(reply.content, Some(Content::Value(large_put().value)));
+}
+
+#[tokio::test]
+async fn many_reads_of_one_call_take_turns_within_the_budget() {
+    use hansa_consistency::request::Level::Eventual;
+    use hansa_consistency::unstable::Command::Get;
+
+    let (node, written) = (run(ALONE).await, large_put());
+    node.kv().await.put(written.clone()).await.unwrap();
+    let edge = &node.edge;
+    let target = wire::target(&edge.names(), "profiles").unwrap();
+    let row = target.any_row(&written.key, &written.sort, None).unwrap();
+    let deadline = edge.driver.monotonic() + Duration::from_secs(60);
+    let reads = (0..40).map(|_| {
+        let get = plain(Get(row.clone()), Eventual, 0, deadline);
+        edge.read_within_budget(get, |_| edge.metrics.request_memory.get() as usize)
+    });
+    for charged in futures_util::future::join_all(reads).await {
+        let charged = charged.unwrap();
+        assert!((written.value.len()..=BUDGET_PART_BYTES).contains(&charged));
+    }
+    assert_eq!(edge.metrics.memory_rejections.get(), 0);
 }
 
 #[tokio::test]

@@ -453,12 +453,13 @@ impl Edge {
         // A later conditional write must see the merged row. But a proposer may skip the prepare phase with a ballot that it reserved
         // during its previous write, and would then miss the row. A strong read prevents this, because it makes a quorum accept, under a
         // new ballot, a value that includes the row.
-        let read = |row| self.execute(plain(Command::Get(row), Level::Strong, 0, deadline));
+        let get = |row| plain(Command::Get(row), Level::Strong, 0, deadline);
+        let read = |row| self.read_within_budget(get(row), drop);
         for absorbed in join_all(rows.into_iter().map(read)).await {
             match absorbed {
                 // The read has merged the row into the chosen value. It failed only because the counter's total overflows.
                 Err(failure) if failure.has_reason(Reason::Overflow) => {}
-                other => drop(other?),
+                other => other?,
             }
         }
         Ok(())

@@ -21,12 +21,16 @@ use hansa_proto::v1;
 
 use crate::access::Principal;
 use crate::dates::Dates;
+use crate::driver::BudgetPart;
 use crate::failure::Failure;
-use crate::limits::{PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
+use crate::limits::{MEMORY_WAIT_MAX, PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::service::Edge;
 use crate::service::request::projection::object;
 use crate::store::{StoreError, View};
 use crate::wire;
+
+/// The memory for a page, in bytes. It covers the value that crosses the page's limit, and a decrypted copy of the page.
+const PAGE_CHARGE_BYTES: usize = 4 * PAGE_BYTES_MAX;
 
 /// A request for conflicts, with its names resolved to the IDs that the store uses.
 struct ConflictQuery {
@@ -73,13 +77,19 @@ impl Edge {
             );
             refused(Refusal::not_applied(Reason::StoreFailed, message))
         };
+        let (part, caller) = (BudgetPart::Replies, principal.caller);
+        let charge = self
+            .budget()
+            .wait(part, caller, PAGE_CHARGE_BYTES, MEMORY_WAIT_MAX)
+            .await;
+        let charge = charge.ok_or_else(|| self.out_of_memory())?;
         let view = self.driver.durable_view().await.map_err(refused)?;
         let edge = Arc::clone(self);
-        let read = move || edge.conflict_page(&*view, &wanted);
-        let page = tokio::task::spawn_blocking(read).await;
-        let mut page = page
-            .map_err(|error| unread(&error))?
-            .map_err(|error| unread(&error))?;
+        // The task holds the charge, because it continues if the client disconnects.
+        let read = move || (edge.conflict_page(&*view, &wanted), charge);
+        let read = tokio::task::spawn_blocking(read).await;
+        let (page, _charge) = read.map_err(|error| unread(&error))?;
+        let mut page = page.map_err(|error| unread(&error))?;
         let mut left: Vec<v1::Conflict> = Vec::new();
         for some in page.conflicts.chunks(SUBJECTS_AT_ONCE) {
             left.extend(

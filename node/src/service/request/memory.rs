@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{self, Reason, Request};
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use prost::Message as _;
@@ -86,6 +86,28 @@ impl Edge {
     pub(crate) fn out_of_memory(&self) -> Failure {
         self.metrics.memory_rejections.inc();
         Failure::out_of_memory()
+    }
+
+    /// Serves one of many concurrent reads of a call that keeps none of their values. The result is charged until `extract` has taken the
+    /// small part that the call needs. If the result does not fit, the read waits for memory until its deadline, and runs again.
+    pub(crate) async fn read_within_budget<T>(
+        &self,
+        request: Request,
+        extract: impl FnOnce(unstable::Reply) -> T,
+    ) -> Result<T, Failure> {
+        let memory = self.memory_without_body(Caller::current());
+        loop {
+            memory.charge_results(READ_CHARGE_BYTES_MAX);
+            let read = self.execute(request.clone());
+            let result = Arc::clone(&memory).scope(read).await;
+            let Some(needed) = memory.shortfall() else {
+                return result.map(extract);
+            };
+            let left = request.deadline.saturating_sub(self.driver.monotonic());
+            if !memory.reserve_results(needed, left).await {
+                return Err(self.out_of_memory());
+            }
+        }
     }
 
     /// Waits for the memory that a read needed, and runs the read again. It waits only in the first half of the request's time. After

@@ -120,11 +120,14 @@ impl Edge {
         level: Level,
     ) -> Result<Verdict, Failure> {
         let get = plain(Command::Get(saved.row.clone()), level, 0, to.deadline);
-        match self.execute(get).await.map(|it| it.answer) {
-            Ok(Answer::Read { found, etag, .. }) => {
+        let read = self.read_within_budget(get, |reply| match reply.answer {
+            Answer::Read { found, etag, .. } => {
                 Ok(judge(&saved.state, &found, &etag, to.is_reencrypted))
             }
-            Ok(_) => Err(Failure::internal("a read returned no row")),
+            _ => Err(Failure::internal("a read returned no row")),
+        });
+        match read.await {
+            Ok(verdict) => verdict,
             // The counter exists, but its total is too large.
             Err(failure) if failure.has_reason(Reason::Overflow) => Ok(Verdict::Visible),
             Err(failure) => Err(failure),

@@ -281,12 +281,13 @@ impl Edge {
                     keyspace: target.id,
                     index: *index,
                 };
-                scans.push(self.execute(scan_first_row(shard, deadline)));
+                let scan = scan_first_row(shard, deadline);
+                scans.push(self.read_within_budget(scan, |it| it.context.newest()));
             }
             // A scan omits tombstones, but the causal context in its reply has the timestamps of both rows and tombstones. The context is
             // therefore empty only if the shard has neither.
-            let replies = try_join_all(scans).await?;
-            if replies.iter().any(|it| it.context.newest() > Hlc::ZERO) {
+            let newest = try_join_all(scans).await?;
+            if newest.iter().any(|it| *it > Hlc::ZERO) {
                 return Ok(true);
             }
         }
@@ -394,16 +395,20 @@ impl Edge {
             State::Quota(_) => return self.undo_quota(to, row, &after, before, plan_only).await,
             _ => plain(Command::Get(row.clone()), Level::Strong, 0, to.deadline),
         };
-        let (found, etag) = match self.execute(read).await.map(|it| it.answer) {
-            Ok(Answer::Read { found, etag, .. }) => (found, etag),
-            Ok(_) => return Err(Failure::internal("a read returned no row")),
+        let read = self.read_within_budget(read, |reply| match reply.answer {
+            Answer::Read { found, etag, .. } => Some((is_value_of(&found, before), etag)),
+            _ => None,
+        });
+        let (has_earlier_value, etag) = match read.await {
+            Ok(Some(current)) => current,
+            Ok(None) => return Err(Failure::internal("a read returned no row")),
             Err(failure) if failure.has_reason(Reason::Overflow) => {
                 return Ok(UndoOutcome::Irreversible);
             }
             Err(failure) => return Err(failure),
         };
         if !is_unchanged_since(&after, &etag, now) {
-            return Ok(match is_value_of(&found, before) {
+            return Ok(match has_earlier_value {
                 true => UndoOutcome::Unchanged,
                 false => UndoOutcome::WrittenLater,
             });
@@ -427,12 +432,13 @@ impl Edge {
         // merge. A strong read invalidates that ballot. The etag of the read also shows whether another write has replaced the merged
         // value.
         let get = plain(Command::Get(row), Level::Strong, 0, to.deadline);
-        Ok(match (self.execute(get).await?.answer, written) {
+        self.read_within_budget(get, |reply| match (reply.answer, written) {
             (Answer::Read { etag, .. }, Some(written)) if !etag.starts_with(&written) => {
                 UndoOutcome::WrittenLater
             }
             _ => outcome,
         })
+        .await
     }
 
     fn archived_row(&self, to: &Destination, archived: &v1::ArchivedRow) -> Result<Row, Failure> {

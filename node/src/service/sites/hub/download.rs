@@ -24,8 +24,9 @@ use hansa_proto::v1::site_row::Content;
 
 use crate::access::grant::Verb;
 use crate::access::{Credentials, Principal};
-use crate::driver::plain;
+use crate::driver::{RequestMemory, plain};
 use crate::failure::Failure;
+use crate::limits::{MEMORY_WAIT_MAX, READ_CHARGE_BYTES_MAX};
 use crate::service::Edge;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{COUNTERS_MAX, ROWS_AT_ONCE, keyed};
@@ -33,6 +34,12 @@ use crate::wire::{self, Target};
 
 /// The time limit for reading a page, after the wait for its first change.
 const READ_WITHIN: Duration = Duration::from_secs(10);
+
+/// The memory for a page and its copy in the encoded reply.
+fn charge_for(changes: &[RowChange]) -> usize {
+    let size = |it: &RowChange| size_of::<RowChange>() + it.row.as_bytes().len() + it.found.size();
+    (2 * changes.iter().map(size).sum::<usize>()).min(READ_CHARGE_BYTES_MAX)
+}
 
 /// Converts a change. A counter's value counts as the part of the others, which is right if the site cannot write the counter.
 fn copy_of(change: &RowChange, previous: Option<&RowChange>) -> Result<v1::SiteRow, Failure> {
@@ -95,7 +102,7 @@ impl Edge {
         request: &v1::DownloadRequest,
     ) -> Result<v1::DownloadReply, Failure> {
         let began = self.driver.monotonic();
-        let changes = v1::ChangesRequest {
+        let mut changes = v1::ChangesRequest {
             keyspace: self.names().keyspace_name(target.id).to_owned(),
             key_prefix: request.prefix.clone(),
             from: Some(match request.cursor.is_empty() {
@@ -114,7 +121,24 @@ impl Edge {
         };
         let mut reply = v1::DownloadReply::default();
         let times = if request.counters.is_empty() {
-            let (served, cursor, rewound_cursor) = self.page_of_changes(&changes).await?;
+            let memory = RequestMemory::current();
+            if let Some(memory) = &memory {
+                memory.release_while_idle();
+            }
+            // A long poll cannot hold a charge for its page. A page that does not fit is dropped, and read again with its charge.
+            let (served, cursor, rewound_cursor) = loop {
+                let read = self.page_of_changes(&changes).await?;
+                let bytes = charge_for(&read.0.page.changes);
+                let Some(memory) = memory.as_ref().filter(|it| !it.try_hold(bytes)) else {
+                    break read;
+                };
+                drop(read);
+                // The page may grow meanwhile.
+                if !memory.reserve_results(2 * bytes, MEMORY_WAIT_MAX).await {
+                    return Err(self.out_of_memory());
+                }
+                changes.wait_ms = 0;
+            };
             let (page, waited) = (served.page, self.driver.monotonic() - began);
             let previous = [None].into_iter().chain(page.changes.iter().map(Some));
             let rows = page

@@ -104,10 +104,11 @@ impl Upload {
 
     async fn read_version(&self, row: Row, level: Level) -> Result<(Row, HubVersion), Failure> {
         let read = plain(Command::Get(row.clone()), level, 0, self.record.deadline);
-        Ok(match self.edge.execute(read).await?.answer {
-            Answer::Read { found, etag, .. } => (row, HubVersion::new(&found, &etag)),
-            _ => (row, HubVersion::default()),
-        })
+        let version = self.edge.read_within_budget(read, |it| match it.answer {
+            Answer::Read { found, etag, .. } => HubVersion::new(&found, &etag),
+            _ => HubVersion::default(),
+        });
+        Ok((row, version.await?))
     }
 
     async fn merge_group(&self, group: Vec<(Row, State)>) -> Result<(), Failure> {
