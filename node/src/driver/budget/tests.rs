@@ -185,6 +185,14 @@ async fn charges_that_cannot_grow_do_not_block_each_other_while_they_wait() {
     }
 }
 
+#[test]
+fn manual_states_the_size_of_the_budget() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/sizing.md");
+    let bytes = 3 * (BUDGET_PART_BYTES + BUDGET_RESERVE_BYTES) + BUDGET_UNREAD_BYTES;
+    let statement = format!("| A budget of {} MiB |", bytes / MIB);
+    assert!(std::fs::read_to_string(path).unwrap().contains(&statement));
+}
+
 fn row(number: usize) -> Row {
     Row::new(KeyspaceId(0), 1, number.to_string().as_bytes(), b"", None).unwrap()
 }
