@@ -148,7 +148,7 @@ impl KeyAttribute {
 impl Table {
     /// The prefix for which a client needs a grant.
     pub(crate) fn granted_prefix(&self) -> String {
-        format!("{}/", self.name)
+        [self.name.as_str(), "/"].concat()
     }
 
     /// The prefix of all rows, including those of streams.

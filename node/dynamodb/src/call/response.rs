@@ -15,6 +15,13 @@ impl Response {
         Response::default().with(name, Some(value))
     }
 
+    /// A response whose only member has a value that is valid JSON. It takes one allocation.
+    pub(crate) fn of_json(name: &str, json: &[u8]) -> Response {
+        let mut bytes = Vec::with_capacity(r#"{"":}"#.len() + name.len() + json.len());
+        bytes.push(b'{');
+        Response(bytes).with_json(name, json)
+    }
+
     /// Adds a member, unless its value is `None`.
     pub(crate) fn with(mut self, name: &str, value: Option<impl Serialize>) -> Response {
         if let Some(value) = value {
@@ -89,6 +96,13 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn response_of_one_item_has_its_exact_size() {
+        let json = Response::of_json("Item", b"{}").finish();
+        assert_eq!(json, br#"{"Item":{}}"#);
+        assert_eq!(json.capacity(), json.len());
+    }
 
     #[test]
     fn response_separates_its_members_and_elements() {

@@ -104,7 +104,7 @@ pub(super) async fn get_item(call: &Call<'_>, request: GetRequest) -> Result<Res
             .as_ref()
             .filter(|it| item::parse::<IgnoredAny>(it).is_ok())
     {
-        return Ok(Response::default().with_json("Item", json));
+        return Ok(Response::of_json("Item", json));
     }
     let (item, size) = select(stored.as_ref(), projection.as_ref())?;
     consumed.read(&table, None, size, is_consistent);

@@ -102,8 +102,9 @@ impl Table {
     /// The partition key of the rows with this value. A local index can match only on a key of limited length, so the end of a longer key
     /// is replaced by a hash of the key.
     pub(crate) fn partition_key(&self, value: &Scalar) -> Bytes {
-        let mut key = self.item_prefix().into_bytes();
-        key.extend(value.to_key());
+        let (name, generation) = (self.name.as_bytes(), self.generation.as_bytes());
+        let parts: [&[u8]; 5] = [name, b"/", generation, b"/", &value.to_key()];
+        let mut key = parts.concat();
         if key.len() >= MATCH_BYTES_MAX {
             let hash = digest(&SHA256, &key);
             key.truncate(MATCH_BYTES_MAX - SHA256_OUTPUT_LEN);
@@ -236,5 +237,21 @@ impl Table {
             .iter()
             .map(|(name, value)| name.len() + value.size())
             .sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Scalar, Table};
+
+    #[test]
+    fn partition_key_is_the_item_prefix_and_the_value() {
+        let table = Table {
+            name: "Orders".to_owned(),
+            generation: "7f".to_owned(),
+            ..Table::default()
+        };
+        let key = table.partition_key(&Scalar::String("ada".to_owned()));
+        assert_eq!(key, table.item_prefix() + "ada");
     }
 }
