@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_node::unstable::endpoint::{Endpoint, EndpointBody, LocalNode, Rejection, level_name};
 use hansa_proto::v1::{Level, RequestOptions};
-use http::header::{CONNECTION, CONTENT_TYPE};
+use http::header::{CONNECTION, CONTENT_TYPE, DATE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
-use self::signature::{Signature, http_date};
+use self::signature::{Signature, date_header};
 use crate::audit::is_write;
 use crate::call::{Call, Service, http_response};
 use crate::catalog::Catalog;
@@ -28,6 +28,8 @@ use crate::retries::{Attempt, Rejections, WriteId};
 const LEVEL: &str = "x-hansa-level";
 const SESSION: &str = "x-hansa-session";
 const STALENESS: &str = "x-hansa-max-staleness-ms";
+const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
 /// Creates a node's endpoint, and starts its background tasks on the current runtime.
 pub fn start(node: LocalNode) -> Arc<dyn Endpoint> {
@@ -71,6 +73,12 @@ fn add_header(headers: &mut HeaderMap, name: &'static str, ascii: String) {
     if let Ok(value) = HeaderValue::try_from(ascii) {
         headers.insert(name, value);
     }
+}
+
+/// A number as 32 hexadecimal digits.
+fn request_id(number: u128) -> Option<HeaderValue> {
+    let digit = |at: usize| b"0123456789ABCDEF"[(number >> (124 - 4 * at)) as usize % 16];
+    HeaderValue::from_bytes(&std::array::from_fn::<u8, 32, _>(digit)).ok()
 }
 
 fn error_of(rejection: Rejection) -> Error {
@@ -146,13 +154,9 @@ impl Service {
         );
         // The SDKs correct their clocks by this header, so it must not come from this machine's clock.
         let now = self.node.dates().earlier_ms() / 1000;
-        add_header(&mut headers, "date", http_date(now as i64));
-        headers.insert("x-amz-crc32", crc32fast::hash(response.body()).into());
-        add_header(
-            &mut headers,
-            "x-amzn-requestid",
-            format!("{:032X}", rand::random::<u128>()),
-        );
+        headers.extend(date_header(now as i64).map(|it| (DATE, it)));
+        headers.insert(CRC32, crc32fast::hash(response.body()).into());
+        headers.extend(request_id(rand::random()).map(|it| (REQUEST_ID, it)));
         *response.headers_mut() = headers;
         response
     }

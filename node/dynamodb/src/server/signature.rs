@@ -1,10 +1,12 @@
 //! AWS Signature Version 4 in the `Authorization` header, as "Create a signed AWS API request" in the IAM user guide defines it.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use hansa_node::cipher::{hex, sha256};
+use http::HeaderValue;
 use http::request::Parts;
 use time::{Date, Month, OffsetDateTime};
 
@@ -58,8 +60,21 @@ fn basic_format(unix_time: i64) -> String {
     )
 }
 
-/// The value of the header `Date`.
-pub(super) fn http_date(unix_time: i64) -> String {
+/// The value of the header `Date`. Each thread formats it once a second.
+pub(super) fn date_header(unix_time: i64) -> Option<HeaderValue> {
+    thread_local! {
+        static LAST: RefCell<Option<(i64, HeaderValue)>> = const { RefCell::new(None) };
+    }
+    LAST.with_borrow_mut(|last| {
+        if last.as_ref().is_none_or(|it| it.0 != unix_time) {
+            let value = HeaderValue::try_from(http_date(unix_time)).ok();
+            *last = value.map(|it| (unix_time, it));
+        }
+        last.as_ref().map(|it| it.1.clone())
+    })
+}
+
+fn http_date(unix_time: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp(unix_time).unwrap_or(OffsetDateTime::UNIX_EPOCH);
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
     let (weekday, month) = (time.weekday().to_string(), month.to_string());
@@ -77,7 +92,8 @@ impl<'a> Signature<'a> {
         })?;
         let parameter = |name: &str| {
             let value = parameters
-                .split([',', ' '])
+                .split(',')
+                .flat_map(|it| it.split(' '))
                 .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
             value.ok_or_else(|| {
                 incomplete(format!("Authorization header requires '{name}' parameter."))
@@ -235,7 +251,7 @@ fn check_time(date: &str, [now, later]: [i64; 2]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{basic_format, check_time, http_date};
+    use super::{basic_format, check_time, date_header};
 
     #[test]
     fn signature_date_must_be_close_to_one_of_the_two_times() {
@@ -249,6 +265,9 @@ mod tests {
 
     #[test]
     fn date_header_has_the_format_of_rfc_9110() {
-        assert_eq!(http_date(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
+        for second in [37, 37, 38, 37] {
+            let expected = format!("Sun, 06 Nov 1994 08:49:{second} GMT");
+            assert_eq!(date_header(784_111_740 + second).unwrap(), expected);
+        }
     }
 }
