@@ -2,6 +2,7 @@
 
 mod encoding;
 mod signature;
+mod signing_keys;
 
 use std::sync::Arc;
 

@@ -4,18 +4,20 @@ use std::borrow::Cow;
 use std::cell::RefCell;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use hansa_node::cipher::{hex, sha256};
 use http::HeaderValue;
 use http::request::Parts;
 use time::{Date, Month, OffsetDateTime};
 
 use super::header;
+use super::signing_keys::SigningKeys;
 use crate::error::{Error, Result, ensure};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MAX_S: i64 = 15 * 60;
 const REGION_BYTES_MAX: usize = 64;
+
+static SIGNING_KEYS: SigningKeys = SigningKeys::new();
 
 pub(super) struct Signature<'a> {
     pub(super) key_id: &'a str,
@@ -166,19 +168,16 @@ impl<'a> Signature<'a> {
             self.scope,
             sha256(self.canonical_request(head, body).as_bytes())
         );
-        let sign = |key: Vec<u8>, part: &str| {
-            hmac::sign(&hmac::Key::new(HMAC_SHA256, &key), part.as_bytes())
-                .as_ref()
-                .to_vec()
+        let is_expected = |expected: &[u8]| {
+            verify_slices_are_equal(hex(expected).as_bytes(), self.signature.as_bytes()).is_ok()
         };
-        let expected = self
-            .scope
-            .split('/')
-            .chain([text.as_str()])
-            .fold(format!("AWS4{secret}").into_bytes(), sign);
-        verify_slices_are_equal(hex(&expected).as_bytes(), self.signature.as_bytes()).map_err(|_| {
-            wrong("The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details.")
-        })
+        ensure!(
+            SIGNING_KEYS.verify(self.key_id, secret, self.scope, &text, is_expected),
+            wrong(
+                "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key and signing method. Consult the service documentation for details."
+            )
+        );
+        Ok(())
     }
 
     fn canonical_request(&self, head: &Parts, body: &[u8]) -> String {
