@@ -200,16 +200,18 @@ impl Write {
     }
 }
 
-/// Checks everything that does not depend on the tables. Returns the digest and the size of the items.
-fn check_writes(items: &[Deferred<Write>]) -> Result<(String, usize)> {
-    let (mut hash, mut bytes) = (ListHash::new(), 0);
+/// Checks everything that does not depend on the tables. Returns the digest of the items if it is needed, and their size.
+fn check_writes(items: &[Deferred<Write>], needs_digest: bool) -> Result<(Option<String>, usize)> {
+    let (mut hash, mut bytes) = (needs_digest.then(ListHash::new), 0);
     for (item, number) in items.iter().zip(1..) {
         let write = item.decode()?;
-        hash.push(&write)?;
+        if let Some(hash) = &mut hash {
+            hash.push(&write)?;
+        }
         bytes += write.parse(number)?.bytes;
     }
     check_size(bytes)?;
-    Ok((hash.finish(), bytes))
+    Ok((hash.map(ListHash::finish), bytes))
 }
 
 pub(super) async fn write(
@@ -221,8 +223,8 @@ pub(super) async fn write(
     let token = request
         .client_request_token
         .or_else(|| call.id.map(|it| format!("{:040x}", it.digest)));
-    let (digest, bytes) = check_writes(&items)?;
-    let claimant = Claimant::new(&call.service.node, digest, call.attempt);
+    let (digest, bytes) = check_writes(&items, token.is_some())?;
+    let claimant = digest.map(|it| Claimant::new(&call.service.node, it, call.attempt));
     let (mut steps, mut permissions) = (Vec::new(), Vec::new());
     for (item, number) in items.into_iter().zip(1..) {
         let write = item.decode()?.parse(number)?;
@@ -244,8 +246,8 @@ pub(super) async fn write(
     let admitted = admit_all(call, tables.iter().map(|it| &**it).zip(permissions))?;
     let (native, writers) = (&call.native, &call.service.writers);
     let run = async {
-        let token = match token.as_deref() {
-            Some(token) => {
+        let token = match token.as_deref().zip(claimant) {
+            Some((token, claimant)) => {
                 let name = [call.client.name(), token];
                 Some(Token::new(native, &call.service.format, name, claimant, &tables).await?)
             }
@@ -294,7 +296,9 @@ mod tests {
             {"Delete": {"TableName": "Orders", "Key": {"p": {"N": "2"}}, "Item": null}}"#;
         let trees: Vec<Write> = serde_json::from_str(&format!("[{members}]")).unwrap();
         let digest = sha256(&serde_json::to_vec(&trees).unwrap());
-        assert_eq!(check_writes(&items_of(members).unwrap()), Ok((digest, 6)));
+        let items = items_of(members).unwrap();
+        assert_eq!(check_writes(&items, true), Ok((Some(digest), 6)));
+        assert_eq!(check_writes(&items, false), Ok((None, 6)));
     }
 
     #[test]
