@@ -42,6 +42,10 @@ pub(crate) const DECOMPRESSED_BODY_BYTES_MAX: usize = 16 << 20;
 pub(crate) const ITEM_EXPANSION: usize = 16;
 /// The same multiple for requests without items, which are parsed into general JSON trees.
 pub(crate) const DEFINITION_EXPANSION: usize = 100;
+/// The JSON of a part of a batch or a transaction whose tree is kept. The trees of all such parts fit into one memory charge.
+pub(crate) const KEPT_PART_BYTES_MAX: usize = 2 << 10;
+/// The expressions of a transaction's item whose parsed form is kept. A request is not charged for that form.
+pub(crate) const KEPT_EXPRESSION_BYTES_MAX: usize = 256;
 /// The copies of a stored value that a read holds: the value, and its part of the response.
 pub(crate) const READ_COPIES: usize = 2;
 /// The copies of a stored value that a write holds: the old value, the new value, and the stream record.

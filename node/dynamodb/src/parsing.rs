@@ -1,10 +1,10 @@
 //! Parses a request within a small multiple of its size.
 //!
-//! The lists and maps here stop growing at their limits. The parts of a batch or a transaction stay JSON, and become trees one at a time.
+//! The lists and maps here stop growing at their limits. The large parts of a batch or a transaction stay JSON, and become trees one at a time.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::marker::PhantomData;
+use std::sync::Mutex;
 
 use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -12,6 +12,8 @@ use serde_json::value::RawValue;
 
 use crate::error::Result;
 use crate::item::{self, pass};
+use crate::limits::KEPT_PART_BYTES_MAX;
+use crate::native::lock;
 
 /// Longer JSON is parsed while another thread takes over the runtime's tasks.
 const INLINE_BYTES_MAX: usize = 256 << 10;
@@ -28,25 +30,39 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     parse_with(body, item::parse::<T>)
 }
 
+fn is_small(json: &RawValue) -> bool {
+    json.get().len() <= KEPT_PART_BYTES_MAX
+}
+
 /// The JSON of a `T`. It is checked with the rest of its request, so its errors take precedence over those of the handler.
 pub(crate) struct Deferred<T> {
     json: Box<RawValue>,
-    decoded: PhantomData<fn() -> T>,
+    /// The tree of a small part, until the first call of [`Deferred::decode`] takes it.
+    tree: Mutex<Option<T>>,
 }
 
 impl<T: DeserializeOwned> Deferred<T> {
     pub(crate) fn decode(&self) -> Result<T> {
-        parse_with(self.json.get().as_bytes(), item::parse_part::<T>)
+        let kept = lock(&self.tree).take();
+        match kept {
+            Some(tree) => Ok(tree),
+            None => parse_with(self.json.get().as_bytes(), item::parse_part::<T>),
+        }
+    }
+
+    /// Whether a request may keep the trees of all such parts.
+    pub(crate) fn is_small(&self) -> bool {
+        is_small(&self.json)
     }
 }
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Deferred<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Self, D::Error> {
         let json = <&RawValue>::deserialize(deserializer)?;
-        item::parse_part::<T>(json.get().as_bytes()).map_err(pass::<D::Error>)?;
+        let tree = item::parse_part::<T>(json.get().as_bytes()).map_err(pass::<D::Error>)?;
         Ok(Deferred {
             json: json.to_owned(),
-            decoded: PhantomData,
+            tree: Mutex::new(is_small(json).then_some(tree)),
         })
     }
 }
@@ -177,10 +193,23 @@ mod tests {
     }
 
     #[test]
-    fn deferred_parts_are_decoded_one_at_a_time() {
+    fn large_deferred_parts_are_decoded_one_at_a_time() {
         ALIVE.set((0, 0));
-        let list: List<Deferred<Counted>, 3> = serde_json::from_str("[{}, {}, {}]").unwrap();
+        let part = format!("{{{}}}", " ".repeat(KEPT_PART_BYTES_MAX));
+        let json = format!("[{part}, {part}, {part}]");
+        let list: List<Deferred<Counted>, 3> = serde_json::from_str(&json).unwrap();
         assert_eq!((list.members.len(), ALIVE.get()), (3, (0, 1)));
+    }
+
+    #[test]
+    fn small_deferred_part_is_parsed_again_only_for_a_second_use() {
+        ALIVE.set((0, 0));
+        let part: Deferred<Counted> = serde_json::from_str("{}").unwrap();
+        assert_eq!(ALIVE.get(), (1, 1));
+        let _first = part.decode().unwrap();
+        assert_eq!(ALIVE.get(), (1, 1));
+        let _second = part.decode().unwrap();
+        assert_eq!(ALIVE.get(), (2, 2));
     }
 
     #[test]

@@ -17,11 +17,13 @@ use crate::call::{Call, Response};
 use crate::constraints::Constraints;
 use crate::digest::ListHash;
 use crate::error::{Error, Result, invalid, outcome};
-use crate::limits::{READ_COPIES, TRANSACTION_ITEMS_MAX};
+use crate::limits::{KEPT_EXPRESSION_BYTES_MAX, READ_COPIES, TRANSACTION_ITEMS_MAX};
 use crate::native::Access;
 use crate::parsing::{Deferred, List};
 use crate::table::Table;
-use crate::write::transaction::{Step, Transaction, check_size, error_of, unless_canceled};
+use crate::write::transaction::{
+    Rebuild, Step, Transaction, check_size, error_of, unless_canceled,
+};
 use crate::write::{Claimant, Token};
 
 #[derive(Deserialize)]
@@ -200,18 +202,34 @@ impl Write {
     }
 }
 
-/// Checks everything that does not depend on the tables. Returns the digest of the items if it is needed, and their size.
-fn check_writes(items: &[Deferred<Write>], needs_digest: bool) -> Result<(Option<String>, usize)> {
-    let (mut hash, mut bytes) = (needs_digest.then(ListHash::new), 0);
+/// The result of [`check_writes`].
+struct CheckedWrites {
+    digest: Option<String>,
+    /// The size of all items.
+    bytes: usize,
+    /// For each item, its parsed form if that is small. The other items are parsed for each use.
+    kept: Vec<Option<writes::ParsedWrite>>,
+}
+
+/// Checks everything that does not depend on the tables.
+fn check_writes(items: &[Deferred<Write>], needs_digest: bool) -> Result<CheckedWrites> {
+    let (mut hash, mut bytes, mut kept) = (needs_digest.then(ListHash::new), 0, Vec::new());
     for (item, number) in items.iter().zip(1..) {
         let write = item.decode()?;
         if let Some(hash) = &mut hash {
             hash.push(&write)?;
         }
-        bytes += write.parse(number)?.bytes;
+        let write = write.parse(number)?;
+        bytes += write.bytes;
+        let is_small = item.is_small() && write.expression_bytes <= KEPT_EXPRESSION_BYTES_MAX;
+        kept.push(is_small.then_some(write));
     }
     check_size(bytes)?;
-    Ok((hash.map(ListHash::finish), bytes))
+    Ok(CheckedWrites {
+        digest: hash.map(ListHash::finish),
+        bytes,
+        kept,
+    })
 }
 
 pub(super) async fn write(
@@ -223,18 +241,29 @@ pub(super) async fn write(
     let token = request
         .client_request_token
         .or_else(|| call.id.map(|it| format!("{:040x}", it.digest)));
-    let (digest, bytes) = check_writes(&items, token.is_some())?;
+    let CheckedWrites {
+        digest,
+        bytes,
+        kept,
+    } = check_writes(&items, token.is_some())?;
     let claimant = digest.map(|it| Claimant::new(&call.service.node, it, call.attempt));
     let (mut steps, mut permissions) = (Vec::new(), Vec::new());
-    for (item, number) in items.into_iter().zip(1..) {
-        let write = item.decode()?.parse(number)?;
+    for ((item, kept), number) in items.into_iter().zip(kept).zip(1..) {
+        let (write, rebuild) = match kept {
+            Some(write) => (write, None),
+            None => {
+                let write = item.decode()?.parse(number)?;
+                let rebuild: Rebuild = Box::new(move |table: Arc<Table>| {
+                    item.decode()?.parse(number)?.into_mutation(table)
+                });
+                (write, Some(rebuild))
+            }
+        };
         let table = call.table(Some(&write.table_name), true).await?;
         match write.into_mutation(table) {
             Ok(mutation) => {
                 permissions.push(writes::permissions(&mutation, false));
-                let rebuild =
-                    move |table: Arc<Table>| item.decode()?.parse(number)?.into_mutation(table);
-                steps.push(Ok(Step::new(mutation, Box::new(rebuild))));
+                steps.push(Ok(Step::new(mutation, rebuild)));
             }
             Err(error) if error.is_schema_mismatch => steps.push(Err(error)),
             Err(error) => return Err(error),
@@ -297,8 +326,24 @@ mod tests {
         let trees: Vec<Write> = serde_json::from_str(&format!("[{members}]")).unwrap();
         let digest = sha256(&serde_json::to_vec(&trees).unwrap());
         let items = items_of(members).unwrap();
-        assert_eq!(check_writes(&items, true), Ok((Some(digest), 6)));
-        assert_eq!(check_writes(&items, false), Ok((None, 6)));
+        let checked = check_writes(&items, true).unwrap();
+        assert_eq!((checked.digest, checked.bytes), (Some(digest), 6));
+        assert_eq!(check_writes(&items, false).unwrap().digest, None);
+    }
+
+    #[test]
+    fn transaction_keeps_only_its_small_items_parsed() {
+        let put = |value_bytes: usize, name_bytes: usize| {
+            let (value, name) = ("v".repeat(value_bytes), "n".repeat(name_bytes));
+            format!(
+                r#"{{"Put":{{"TableName":"Orders","Item":{{"p":{{"S":"{value}"}}}},
+                "ConditionExpression":"attribute_exists({name})"}}}}"#
+            )
+        };
+        let items = items_of(&[put(1000, 10), put(3000, 10), put(10, 250)].join(",")).unwrap();
+        let kept = check_writes(&items, false).unwrap().kept;
+        let is_kept = Vec::from_iter(kept.iter().map(Option::is_some));
+        assert_eq!(is_kept, [true, false, false]);
     }
 
     #[test]

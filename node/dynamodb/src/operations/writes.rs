@@ -59,6 +59,8 @@ pub(super) struct ParsedWrite {
     condition: Option<Condition>,
     reports_item: bool,
     pub(super) bytes: usize,
+    /// The length of the expressions' text.
+    pub(super) expression_bytes: usize,
 }
 
 impl WriteRequest {
@@ -116,7 +118,9 @@ impl WriteRequest {
             self.key
         }
         .unwrap_or_default();
+        let texts = [&self.update_expression, &self.condition_expression];
         Ok(ParsedWrite {
+            expression_bytes: texts.into_iter().flatten().map(String::len).sum(),
             table_name: table_name(self.table_name.as_deref())?.to_owned(),
             bytes: size_of(&given) + placeholders.bytes,
             reports_item: self.return_values_on_condition_check_failure.as_deref()

@@ -17,34 +17,43 @@ use crate::native::{Access, Native, at, charge_write};
 use crate::streams::recording::Recording;
 use crate::table::{Address, Table};
 
-type Rebuild = Box<dyn Fn(Arc<Table>) -> Result<Mutation> + Send + Sync>;
+pub(crate) type Rebuild = Box<dyn Fn(Arc<Table>) -> Result<Mutation> + Send + Sync>;
 
-/// One item of a transaction. Its mutation is built again for each evaluation, so that only one of them has its values as trees.
+enum Source {
+    Kept(Box<Mutation>),
+    /// A large mutation is built again for each evaluation, so that only one of them has its values as trees.
+    Rebuilt(Rebuild),
+}
+
+/// One item of a transaction.
 pub(crate) struct Step {
     pub(crate) table: Arc<Table>,
     pub(crate) address: Address,
     pub(crate) key: Item,
     access: Access,
-    rebuild: Rebuild,
+    source: Source,
 }
 
 impl Step {
-    /// `rebuild` must return the same mutation, given its table.
-    pub(crate) fn new(mutation: Mutation, rebuild: Rebuild) -> Step {
+    /// `rebuild` must return the same mutation, given its table. Without it, the step keeps the mutation.
+    pub(crate) fn new(mutation: Mutation, rebuild: Option<Rebuild>) -> Step {
         Step {
             access: match mutation.change {
                 Change::Check => Access::Read,
                 _ => Access::Update,
             },
-            table: mutation.table,
-            address: mutation.address,
-            key: mutation.key,
-            rebuild,
+            table: Arc::clone(&mutation.table),
+            address: mutation.address.clone(),
+            key: mutation.key.clone(),
+            source: rebuild.map_or_else(|| Source::Kept(Box::new(mutation)), Source::Rebuilt),
         }
     }
 
     fn apply(&self, row: &Observed) -> Result<(Images, Option<Effect>)> {
-        (self.rebuild)(Arc::clone(&self.table))?.apply(row.value.as_ref())
+        match &self.source {
+            Source::Kept(mutation) => mutation.apply(row.value.as_ref()),
+            Source::Rebuilt(rebuild) => rebuild(Arc::clone(&self.table))?.apply(row.value.as_ref()),
+        }
     }
 }
 
