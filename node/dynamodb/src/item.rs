@@ -3,6 +3,7 @@
 mod compact;
 mod json;
 mod number;
+mod size;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +13,11 @@ use std::collections::BTreeMap;
 pub(crate) use self::compact::{Map, Set};
 pub(crate) use self::json::{Members, Optional, bounded, parse, parse_part, pass};
 pub(crate) use self::number::Number;
+pub(crate) use self::size::size_of_json;
 use crate::error::{Error, invalid};
+
+/// The size of an empty list or map.
+const CONTAINER_BYTES: usize = 3;
 
 pub(crate) type Item = BTreeMap<String, Value>;
 
@@ -120,9 +125,13 @@ impl Value {
         match self {
             Value::Scalar(it) => it.size(),
             Value::Bool(_) | Value::Null => 1,
-            Value::List(list) => 3 + list.len() + list.iter().map(Value::size).sum::<usize>(),
+            Value::List(list) => {
+                CONTAINER_BYTES + list.len() + list.iter().map(Value::size).sum::<usize>()
+            }
             Value::Map(map) => {
-                3 + map.len() + map.iter().map(|it| it.0.len() + it.1.size()).sum::<usize>()
+                CONTAINER_BYTES
+                    + map.len()
+                    + map.iter().map(|it| it.0.len() + it.1.size()).sum::<usize>()
             }
             Value::Set(set) => set.iter().map(Scalar::size).sum(),
         }

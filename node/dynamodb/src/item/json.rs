@@ -46,9 +46,9 @@ fn translate(error: serde_json::Error) -> Error {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Copy, Deserialize)]
 #[serde(field_identifier, rename_all = "UPPERCASE")]
-enum Tag {
+pub(super) enum Tag {
     S,
     N,
     B,

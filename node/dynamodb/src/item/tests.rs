@@ -119,6 +119,18 @@ fn values_round_trip_and_damaged_json_is_a_client_error() {
 }
 
 #[test]
+fn size_of_the_json_of_an_item_equals_that_of_its_tree() {
+    let mut random = StdRng::seed_from_u64(3);
+    let sets = br#"{"s":{"SS":["","a\n"]},"b":{"BS":["","YQ==","YWI=","YWJj"]}}"#;
+    let mut item: Item = parse(sets).unwrap();
+    for _ in 0..1000 {
+        item.insert("a\"".to_owned(), random_value(&mut random, 3));
+        let json = serde_json::to_string(&item).unwrap();
+        assert_eq!(size_of_json(&json).unwrap(), size_of(&item), "{json}");
+    }
+}
+
+#[test]
 fn nesting_is_limited() {
     let nested = |lists: usize| {
         parse::<Value>(

@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::call::{Call, Response};
 use crate::error::{Error, Result};
-use crate::item::{self, Item, size_of};
+use crate::item::size_of_json;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::records::Record;
 use crate::table::Stream;
@@ -98,8 +98,7 @@ impl<'a> Events<'a> {
             .into_iter()
             .flatten()
         {
-            let parsed = item::parse::<Item>(image.get().as_bytes());
-            size_bytes += size_of(&parsed.map_err(|it| Error::internal(it.message))?);
+            size_bytes += size_of_json(image.get()).map_err(Error::internal)?;
         }
         let (dates, before) = (self.call.service.node.dates(), self.response.bytes());
         self.response.push(&Event {
