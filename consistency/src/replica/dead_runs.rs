@@ -2,6 +2,8 @@
 //!
 //! A row is *dead* if it is deleted or has expired. A *run* is a range of storage keys whose rows are all dead. Scans find the runs, and
 //! every write of a row removes the row's key from its run. The runs are only in memory, and any of them may be discarded.
+//!
+//! Index queries find runs of the entries of dead rows in the same way. A write of a row also removes its entries from their runs.
 
 use bytes::Bytes;
 
@@ -72,6 +74,11 @@ impl<'a> Skips<'a> {
         if dead_rows < self.probed_rows {
             return None;
         }
+        self.run_of_entry(key)
+    }
+
+    /// The run to skip at an index entry. Each entry costs the lookup of its row, so even a short run is worth a seek.
+    pub(crate) fn run_of_entry(self, key: &[u8]) -> Option<&'a Run> {
         self.runs.get(key).filter(|it| it.value.since <= self.at)
     }
 }
@@ -151,18 +158,21 @@ impl Replica {
         }
     }
 
-    /// Removes a written row from its runs. Removing a stored row needs no such call.
-    pub(super) fn split_runs(&mut self, row: &Row, record: &Record) {
+    /// Removes the key of a written row, or of one of its entries, from its runs. `record` is the row, if the caller has it. Removing a
+    /// stored row or an entry needs no such call.
+    pub(super) fn split_runs(&mut self, key: &[u8], record: Option<&Record>) {
         if self.rules.broken(Mutant::DeadRunSurvivesWrite) {
             return;
         }
-        let (key, bytes_max) = (row.as_bytes(), self.batches.dead_run_bytes);
+        let bytes_max = self.batches.dead_run_bytes;
         for runs in &mut self.dead_runs.0 {
             let Some(run) = runs.get(key) else {
                 continue;
             };
             // Tombstone collection retires every row of a run, and must not break it into pieces.
-            if record.retired && !record.state.is_found(run.value.since) {
+            if let Some(record) =
+                record.filter(|it| it.retired && !it.state.is_found(run.value.since))
+            {
                 let mut run = run.clone();
                 run.value.context.join(&record.context());
                 runs.insert(run, bytes_max, |_, _| {});
@@ -176,23 +186,30 @@ impl Replica {
     pub(super) fn audit_dead_runs(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
         for kind in [RunKind::Local, RunKind::Chosen] {
             let runs = &self.dead_runs.0[kind as usize];
+            if runs.is_empty() {
+                continue;
+            }
             for (row, record) in &stored.records {
-                let is_listed = !row.is_internal() && (kind == RunKind::Local || !record.retired);
-                let Some(run) = runs.get(row.as_bytes()).filter(|_| is_listed) else {
+                if row.is_internal() || (kind == RunKind::Chosen && record.retired) {
                     continue;
-                };
-                let context = record.context();
-                let is_covered = context.iter().all(|it| it.1 <= run.value.context.get(it.0));
-                let accepted = stored.accepted.get(row);
-                let is_unchosen = kind == RunKind::Chosen
-                    && accepted.is_some_and(|it| {
-                        it.ballot == record.chosen && it.value.lacks(&record.state)
-                    })
-                    && !record.is_chosen_write();
-                let holds = !record.state.is_found(run.value.since) && is_covered && !is_unchosen;
-                audit.require("dead runs", holds, || {
-                    format!("the {kind:?} run {run:?} contains {row:?} with {record:?}")
-                });
+                }
+                let entries = self.indexes.queried_entries(row, record);
+                let keys = entries.iter().chain([row.as_bytes()]);
+                for run in keys.filter_map(|it| runs.get(it)) {
+                    let context = record.context();
+                    let is_covered = context.iter().all(|it| it.1 <= run.value.context.get(it.0));
+                    let accepted = stored.accepted.get(row);
+                    let is_unchosen = kind == RunKind::Chosen
+                        && accepted.is_some_and(|it| {
+                            it.ballot == record.chosen && it.value.lacks(&record.state)
+                        })
+                        && !record.is_chosen_write();
+                    let holds =
+                        !record.state.is_found(run.value.since) && is_covered && !is_unchosen;
+                    audit.require("dead runs", holds, || {
+                        format!("the {kind:?} run {run:?} contains {row:?} with {record:?}")
+                    });
+                }
             }
         }
     }

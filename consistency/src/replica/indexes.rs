@@ -31,6 +31,7 @@ use super::step::Turn;
 use super::stored::read_meta;
 use super::summaries::SummaryAudit;
 use super::{Replica, Timer};
+use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{KeyspaceId, Row, ShardId};
 use crate::layout;
@@ -124,6 +125,15 @@ impl Indexes {
             .collect()
     }
 
+    /// The storage keys of a row's entries in the indexes that are complete for its shard.
+    pub(super) fn queried_entries(&self, row: &Row, record: &Record) -> Vec<Bytes> {
+        let indexes = self.of(row.shard().keyspace);
+        indexes
+            .filter(|it| it.is_complete(row.shard()))
+            .filter_map(|it| it.entry_of(row, record.state.bytes()?))
+            .collect()
+    }
+
     /// The storage keys of the entries that must be deleted together with a stored row.
     pub(crate) fn entries_of_stored(&self, key: &Bytes, stored: &Bytes) -> Vec<Bytes> {
         let Some(row) = Row::from_bytes(key.clone()).filter(|it| self.covers(it)) else {
@@ -190,21 +200,32 @@ impl Replica {
             Some(record) => turn.store(Family::Data, row.as_bytes().clone(), record),
             None => turn.delete(Family::Data, row.as_bytes().clone()),
         }
-        if let Some(record) = record {
-            self.split_runs(row, record);
+        if record.is_some() {
+            self.split_runs(row.as_bytes(), record);
         }
         let after = self.indexes.value_of(row, record);
-        if before.0 == after.0 {
+        if before.0.is_none() && after.0.is_none() {
             return;
         }
-        let old = self.indexes.entries_of(row, before.0.as_ref());
         let new = self.indexes.entries_of(row, after.0.as_ref());
+        let old = match before.0 == after.0 {
+            true => new.clone(),
+            false => self.indexes.entries_of(row, before.0.as_ref()),
+        };
+        // A query that skips a run waits only for the writes of its entries. A write that can expire therefore stores them again.
+        let can_expire = record.is_some_and(|it| !it.retired && it.state.expires_at() != Hlc::ZERO);
         let mut removed = Vec::new();
-        for (old, new) in old.into_iter().zip(new).filter(|(old, new)| old != new) {
+        for (old, new) in old.into_iter().zip(new) {
+            let has_changed = old != new;
             if let Some(new) = new {
-                turn.put(Family::Data, new, Bytes::new());
+                self.split_runs(&new, record);
+                if has_changed || can_expire {
+                    turn.put(Family::Data, new, Bytes::new());
+                }
             }
-            if let Some(old) = old.filter(|_| !self.rules.broken(Mutant::IndexKeepsOldEntry)) {
+            if let Some(old) =
+                old.filter(|_| has_changed && !self.rules.broken(Mutant::IndexKeepsOldEntry))
+            {
                 turn.delete(Family::Data, old.clone());
                 removed.push(old);
             }

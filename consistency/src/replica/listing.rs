@@ -1,6 +1,9 @@
 //! Lists the stored rows of one page of an index query or of a scan.
 //!
-//! A row's *position* determines its place in the page. In a scan, the position is the row's storage key.
+//! A row's *position* determines its place in the page. In a scan, the position is the row's storage key. `listing/entries.rs` has
+//! the listing of an index query.
+
+mod entries;
 
 use std::ops::ControlFlow;
 
@@ -13,13 +16,12 @@ use super::step::{Turn, damaged};
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{Row, ShardId, skip_internal_rows};
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::request::{Found, ScannedRow};
 use crate::session::Context;
 use crate::unstable::Scan;
-use crate::unstable::index::{IndexQuery, IndexedRow, StoredIndex};
+use crate::unstable::index::{IndexQuery, IndexedRow};
 use crate::value::State;
 
 /// All stored rows before the position `next`, in order. It includes deleted and expired rows.
@@ -91,108 +93,6 @@ impl Replica {
             unlisted,
             next,
         })
-    }
-
-    /// Lists the rows of the query's shards.
-    pub(crate) fn list_index(
-        &self,
-        turn: &Turn<'_>,
-        query: &IndexQuery,
-        bytes_max: usize,
-    ) -> Result<Listing, Damaged> {
-        let mut listing = self.list_entries(turn, query, bytes_max)?;
-        let index = self.indexes.get(query.index).map(|it| &it.index);
-        listing.rows.retain(|listed| {
-            let value = listed.record.state.bytes();
-            let key = value.and_then(|it| index?.key_of(&listed.row, it));
-            key.is_some_and(|it| {
-                it.position == listed.position && it.matched == query.selection.matched
-            })
-        });
-        Ok(listing)
-    }
-
-    /// Makes the same reads as [`Replica::list_index`], but does not parse the values. It therefore includes the rows of stale entries, and
-    /// of other `match` fields with the same hash.
-    pub(crate) fn list_entries(
-        &self,
-        turn: &Turn<'_>,
-        query: &IndexQuery,
-        bytes_max: usize,
-    ) -> Result<Listing, Damaged> {
-        let Some(stored) = self.indexes.get(query.index) else {
-            return Ok(Listing::default());
-        };
-        let (entries, mut next) = self.read_entries(turn, stored, query, bytes_max)?;
-        let (mut rows, mut bytes, mut absent) = (Vec::with_capacity(entries.len()), 0, 0);
-        for (position, row) in entries {
-            if bytes >= bytes_max || absent >= self.batches.absent_rows {
-                next = Some(query.order.position_of(&position));
-                break;
-            }
-            let Some(record) = self.record(turn, &row)? else {
-                absent += 1;
-                continue;
-            };
-            bytes += position.len() + record.state.size();
-            if !record.retired {
-                rows.push(ListedRow {
-                    position,
-                    row,
-                    record,
-                });
-            }
-        }
-        Ok(Listing {
-            rows,
-            unlisted: Vec::new(),
-            next,
-        })
-    }
-
-    /// Reads the positions and rows of one page of entries, and the position at which the entries continue.
-    #[allow(
-        clippy::type_complexity,
-        reason = "the only caller takes the result apart"
-    )]
-    fn read_entries(
-        &self,
-        turn: &Turn<'_>,
-        stored: &StoredIndex,
-        query: &IndexQuery,
-        bytes_max: usize,
-    ) -> Result<(Vec<(Bytes, Row)>, Option<Bytes>), Damaged> {
-        let mut shards = query.shards.clone();
-        shards.sort_unstable();
-        let is_wanted = |shard: ShardId| match self.rules.broken(Mutant::IndexAssignmentIgnored) {
-            true => self.shards.contains_key(&shard),
-            false => shards.binary_search(&shard).is_ok(),
-        };
-        let (mut entries, mut next, mut visited, mut bytes) = (Vec::new(), None, 0, 0);
-        let mut visit = |key: &[u8], _| {
-            let position = StoredIndex::position_of(key);
-            if entries.len() >= query.limit
-                || visited >= self.batches.listed_rows
-                || bytes >= bytes_max
-            {
-                next = Some(query.order.position_of(position));
-                return ControlFlow::Break(());
-            }
-            (visited, bytes) = (visited + 1, bytes + key.len());
-            if let Some(row) = stored.row_of(key).filter(|it| is_wanted(it.shard())) {
-                entries.push((Bytes::copy_from_slice(position), row));
-            }
-            ControlFlow::Continue(())
-        };
-        let range = stored.entries_at(&query.selection.matched, &query.selection.range);
-        turn.scan_ordered(
-            Family::Data,
-            range.start(),
-            range.end(),
-            query.order,
-            &mut visit,
-        )?;
-        Ok((entries, next))
     }
 
     /// The row as a page shows it at the time `at`. Adds it to `seen`, even if the page omits it.

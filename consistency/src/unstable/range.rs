@@ -28,7 +28,7 @@ pub struct RangeRequest {
     pub round: u64,
     /// The range of one page. The voter ignores the limit.
     pub query: RangeQuery,
-    /// Only for a scan, and from stored format 5 on.
+    /// Only from stored format 5 on.
     pub omission: Option<Omission>,
 }
 
@@ -143,8 +143,9 @@ impl Encode for RangeRequest {
         out.number(self.round);
         out.u8(match (&self.query, &self.omission) {
             (RangeQuery::Scan(_), None) => 0,
-            (RangeQuery::Index(_), _) => 1,
+            (RangeQuery::Index(_), None) => 1,
             (RangeQuery::Scan(_), Some(_)) => 2,
+            (RangeQuery::Index(_), Some(_)) => 3,
         });
         match &self.query {
             RangeQuery::Index(query) => out.put(query),
@@ -153,11 +154,11 @@ impl Encode for RangeRequest {
                 out.put(&scan.range);
                 out.put(&scan.order);
                 out.number(scan.limit as u64);
-                if let Some(omission) = &self.omission {
-                    out.put(&omission.moment);
-                    out.list(omission.except.iter().cloned());
-                }
             }
+        }
+        if let Some(omission) = &self.omission {
+            out.put(&omission.moment);
+            out.list(omission.except.iter().cloned());
         }
     }
     fn decode(input: &mut Decoder) -> Decoded<RangeRequest> {
@@ -165,7 +166,7 @@ impl Encode for RangeRequest {
         let what = "kind of range query";
         let kind = input.u8(what)?;
         let query = match kind {
-            1 => RangeQuery::Index(input.get()?),
+            1 | 3 => RangeQuery::Index(input.get()?),
             0 | 2 => RangeQuery::Scan(Scan {
                 keyspace: KeyspaceId(input.small("keyspace")?),
                 range: input.get()?,
@@ -175,7 +176,7 @@ impl Encode for RangeRequest {
             _ => return Err(DecodeError::Malformed { what }),
         };
         let omission = match kind {
-            2 => Some(Omission {
+            2 | 3 => Some(Omission {
                 moment: input.get()?,
                 except: input.list("rows")?,
             }),

@@ -1,8 +1,10 @@
-//! Tests that scans skip the deleted and expired rows that an earlier scan has passed, and that skipping changes no result.
+//! Tests that scans and index queries skip the deleted and expired rows that an earlier scan has passed, and that skipping changes no result.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{KeyRange, KeyspaceId, NodeId, Order, RegionId, Row};
 #[cfg(feature = "mutants")]
@@ -10,7 +12,10 @@ use hansa_consistency::mutants::Mutant;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::{BatchSizes, Retention};
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Answer, Command, Reply, Request, Scan};
+use hansa_consistency::unstable::index::{
+    Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
+};
+use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request, Scan};
 
 use crate::support::cluster::{Cluster, FORMAT, topology};
 
@@ -30,6 +35,8 @@ struct Queue {
     keyspace: KeyspaceId,
     level: Level,
     order: Order,
+    /// The index through which the head is read, if any.
+    index: Option<Index>,
 }
 
 impl Queue {
@@ -47,7 +54,39 @@ impl Queue {
             keyspace: REGISTERS,
             level,
             order,
+            index: None,
         }
+    }
+
+    /// A queue of expiring rows that is read through an index of their values.
+    fn indexed(rules: Rules, level: Level, order: Order) -> Queue {
+        let mut queue = Queue::new(rules, level, order);
+        let index = Index {
+            id: IndexId {
+                keyspace: LEASES,
+                number: 1,
+            },
+            key_prefix: Bytes::new(),
+            map_field: None,
+            matched: vec![IndexField {
+                source: Source::Value,
+                kind: FieldKind::String,
+            }],
+            ordered: Vec::new(),
+        };
+        let list = Arc::new(IndexList {
+            version: 1,
+            indexes: vec![index.clone()],
+            secret: (1, 2),
+        });
+        for node in 0..3 {
+            queue
+                .cluster
+                .feed(NodeId(node), Event::Indexes(Arc::clone(&list)));
+        }
+        (queue.keyspace, queue.index) = (LEASES, Some(index));
+        queue.wait(1);
+        queue
     }
 
     fn row(&self, number: usize) -> Row {
@@ -93,18 +132,45 @@ impl Queue {
         last
     }
 
-    /// Scans for the first row. Also returns the reply, and the most records that a node has scanned meanwhile.
+    /// Lets the first [`ROWS`] rows expire, and puts the next row.
+    fn with_expired_rows(&mut self) {
+        (0..ROWS).for_each(|number| self.put(number));
+        assert_eq!(self.head().0, Some(self.row(0)));
+        self.wait(31);
+        self.put(ROWS);
+        self.wait(1);
+    }
+
+    fn head_command(&self) -> Command {
+        let bounds = (Bound::Unbounded, Bound::Unbounded);
+        let Some(index) = &self.index else {
+            let range = KeyRange::sort_keys(&self.row(0), b"", bounds);
+            return Command::Scan(Scan::new(self.keyspace, &range, self.order, 1));
+        };
+        let matched = [Bytes::from("item")];
+        let criteria = Criteria {
+            matched: &matched,
+            fixed: &[],
+            prefix: b"",
+            bounds,
+        };
+        let selection = index.select(criteria).unwrap();
+        Command::QueryIndex(Box::new(IndexQuery::new(
+            index.id, selection, self.order, 1,
+        )))
+    }
+
+    /// Reads the first row. Also returns the reply, and the most records that a node has scanned meanwhile.
     fn head(&mut self) -> (Option<Row>, Reply, usize) {
-        let range = KeyRange::sort_keys(&self.row(0), b"", (Bound::Unbounded, Bound::Unbounded));
-        let scan = Scan::new(self.keyspace, &range, self.order, 1);
         for machine in self.cluster.machines.values() {
             machine.disk.scanned.set(0);
         }
-        let reply = self.run(Command::Scan(scan), self.level);
-        let Answer::Page { rows, .. } = &reply.answer else {
-            panic!("{reply:?}");
+        let reply = self.run(self.head_command(), self.level);
+        let row = match &reply.answer {
+            Answer::Page { rows, .. } => rows.first().map(|it| it.row.clone()),
+            Answer::IndexPage(page) => page.rows.first().map(|it| it.row.row.clone()),
+            other => panic!("{other:?}"),
         };
-        let row = rows.first().map(|it| it.row.clone());
         let machines = self.cluster.machines.values();
         let scanned = machines.map(|it| it.disk.scanned.get()).max().unwrap();
         (row, reply, scanned)
@@ -140,14 +206,38 @@ fn expired_rows_are_skipped_like_deleted_rows() {
     for (level, order) in all_scans() {
         let mut queue = Queue::new(Rules::default(), level, order);
         queue.keyspace = LEASES;
-        (0..ROWS).for_each(|number| queue.put(number));
-        assert_eq!(queue.head().0, Some(queue.row(0)));
-        queue.wait(31);
-        queue.put(ROWS);
-        queue.wait(1);
-        let scans = [queue.head(), queue.head(), queue.head()];
-        assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
-        assert!(scans[0].2 >= ROWS && scans[1].2.min(scans[2].2) <= RUN_ROWS);
+        assert_skips_expired_rows(queue);
+    }
+}
+
+fn assert_skips_expired_rows(mut queue: Queue) {
+    queue.with_expired_rows();
+    let scans = [queue.head(), queue.head(), queue.head()];
+    assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
+    assert!(scans[0].2 >= ROWS && scans[1].2.min(scans[2].2) <= RUN_ROWS);
+}
+
+#[test]
+fn an_index_query_skips_the_entries_of_expired_rows() {
+    for (level, order) in all_scans() {
+        assert_skips_expired_rows(Queue::indexed(Rules::default(), level, order));
+    }
+}
+
+/// Writes an expired row again with the same value, which changes none of its entries.
+fn index_shows_renewed_row(rules: Rules, level: Level, order: Order) -> bool {
+    let mut queue = Queue::indexed(rules, level, order);
+    queue.with_expired_rows();
+    assert_eq!(queue.head().0, Some(queue.row(ROWS)));
+    queue.put(ROWS / 2);
+    queue.wait(1);
+    queue.head().0 == Some(queue.row(ROWS / 2))
+}
+
+#[test]
+fn an_index_query_shows_an_expired_row_that_is_renewed() {
+    for (level, order) in all_scans() {
+        assert!(index_shows_renewed_row(Rules::default(), level, order));
     }
 }
 
@@ -213,6 +303,7 @@ fn the_mutants_of_skipped_rows_are_detected() {
     let rules = Rules::without(Mutant::DeadRunSurvivesWrite);
     for level in LEVELS {
         assert!(!shows_row_written_into_run(rules, level, Order::Ascending));
+        assert!(!index_shows_renewed_row(rules, level, Order::Ascending));
     }
     assert!(!token_covers_run(
         Rules::without(Mutant::DeadRunNotInToken),

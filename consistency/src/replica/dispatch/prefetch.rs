@@ -61,12 +61,20 @@ impl Replica {
         }
         match &request.command {
             Command::QueryIndex(query) => {
-                if let Some(part) = self.local_part(request, query) {
-                    self.prefetch_range(now, &RangeQuery::Index(part), request.level, reads);
+                match self.local_part(request, query) {
+                    Some(part) if request.level == Level::Strong => {
+                        self.prefetch_range(now, &RangeQuery::Index(part), reads);
+                    }
+                    Some(part) => {
+                        let reader = self.listing_reader(part.limit, reads);
+                        // The step reports a damaged record.
+                        let _ = self.list_local_entries(&Turn::new(now, &reader), request, &part);
+                    }
+                    None => {}
                 }
             }
             Command::Scan(scan) if request.level == Level::Strong => {
-                self.prefetch_range(now, &RangeQuery::Scan(scan.clone()), request.level, reads);
+                self.prefetch_range(now, &RangeQuery::Scan(scan.clone()), reads);
             }
             Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
@@ -280,28 +288,18 @@ impl Replica {
         let _ = self.read_page(&Turn::new(now, &reader), request, scan);
     }
 
-    /// A page of a listing. At level `strong`, this node also reports on that page as a voter.
-    fn prefetch_range(
-        &self,
-        now: Now,
-        query: &RangeQuery,
-        level: Level,
-        reads: &mut dyn Prefetcher,
-    ) {
+    /// A page of a listing at level `strong`. This node also reports on that page as a voter.
+    fn prefetch_range(&self, now: Now, query: &RangeQuery, reads: &mut dyn Prefetcher) {
         let reader = self.listing_reader(query.extent().2, reads);
         let turn = Turn::new(now, &reader);
-        let listing = match query {
-            RangeQuery::Scan(_) => {
-                let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
-                let listed =
-                    self.list_strong(&turn, query, bytes_max, at, self.omits_dead_rows(query));
-                listed.map(|(listing, _)| listing)
-            }
-            RangeQuery::Index(it) => self.list_entries(&turn, it, self.batches.listed_bytes),
+        let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
+        let omits = self.omits_dead_rows();
+        let listed = match query {
+            RangeQuery::Scan(_) => self.list_strong(&turn, query, bytes_max, at, omits),
+            RangeQuery::Index(it) => self.list_strong_entries(&turn, it, bytes_max, at, omits),
         };
         // The step reports a damaged record.
-        if let Ok(listing) = listing
-            && level == Level::Strong
+        if let Ok((listing, _)) = listed
             && !reader.has_missed()
         {
             let query = query.until(listing.next.as_ref());

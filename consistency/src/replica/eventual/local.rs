@@ -22,7 +22,7 @@ use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 use crate::replica::Replica;
 use crate::replica::admission::ttl_of;
 use crate::replica::dead_runs::{RunFinder, RunKind};
-use crate::replica::listing::{Visited, shown_row, visit_page};
+use crate::replica::listing::{Listing, Visited, shown_row, visit_page};
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, overflow};
 use crate::replica::shard::PendingReply;
@@ -119,6 +119,18 @@ impl Replica {
         Ok(self.local_reply(turn, request, answer, &seen, shard))
     }
 
+    /// Makes the reads of this node's part of an index query. Also returns the runs of the entries of dead rows.
+    pub(crate) fn list_local_entries(
+        &self,
+        turn: &Turn<'_>,
+        request: &Request,
+        query: &IndexQuery,
+    ) -> Result<(Listing, RunFinder), Damaged> {
+        let (bytes_max, at) = (self.batches.listed_bytes, self.moment_for(turn, request));
+        let skips = Some(self.skips(RunKind::Local, at));
+        self.list_entries(turn, query, bytes_max, at, skips, |_, _| Ok(true))
+    }
+
     /// Reads this node's part of an index query.
     fn read_index_page(
         &mut self,
@@ -126,11 +138,14 @@ impl Replica {
         request: &Request,
         query: &IndexQuery,
     ) -> Result<Reply, Refusal> {
-        let listing = self
-            .list_index(turn, query, self.batches.listed_bytes)
+        let (mut listing, runs) = self
+            .list_local_entries(turn, request, query)
             .map_err(|damage| self.handle_damage(turn, damage))?;
+        self.drop_false_entries(query, &mut listing);
         let moment = self.moment_for(turn, request);
         let mut seen = self.removals_before(query, listing.next.as_ref());
+        seen.join(&runs.context());
+        self.remember_runs(RunKind::Local, runs);
         let rows = listing.rows.into_iter();
         let page = IndexPage {
             keyspace: query.index.keyspace,

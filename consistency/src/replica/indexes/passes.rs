@@ -194,9 +194,10 @@ impl Replica {
             page.next = None;
         }
         if page.is_backfill {
-            page.entries
-                .into_iter()
-                .for_each(|it| turn.put(Family::Data, it, Bytes::new()));
+            for entry in page.entries {
+                self.split_runs(&entry, None);
+                turn.put(Family::Data, entry, Bytes::new());
+            }
             *self.indexes.backfilled_rows.entry(id).or_default() += page.rows;
             self.indexes.update(turn, id, |it| it.backfill = page.next);
             // The rows may have had other values before the index existed.

@@ -12,7 +12,7 @@
 //! A quorum has accepted every completed strong write, so one of the reporting voters has that write in its row, or reports the row as
 //! unsettled. Each row is therefore linearizable, and so is the absence of a row. The page is not a snapshot.
 //!
-//! A scan leaves out the deleted and expired rows whose state is known to be chosen (`ranges/omission.rs`).
+//! The replicas leave out the deleted and expired rows whose state is known to be chosen (`ranges/omission.rs`).
 //!
 //! The protocol compares rows, and not log positions. A voter's rows can be ahead of its positions after a row copy or a repair. A lagging
 //! replica also need not catch up before it serves the page.
@@ -135,7 +135,7 @@ impl Replica {
             return self.finish(turn, id, Err(refusal));
         }
         let moment = self.clock.read(turn.now);
-        let omits = self.omits_dead_rows(&query);
+        let omits = self.omits_dead_rows();
         let (own, runs) =
             match self.list_strong(turn, &query, self.batches.listed_bytes, moment, omits) {
                 Ok(listed) => listed,

@@ -1,4 +1,4 @@
-//! Leaves the deleted and expired rows whose state is known to be chosen out of a strong scan. Decision 0062 gives the argument.
+//! Leaves the deleted and expired rows whose state is known to be chosen out of a strong scan or index query. Decision 0062 gives the argument.
 //!
 //! The protocol treats such a row like a row that the replica does not have. Any other tombstone is listed and compared, because it may be
 //! an eventual write that the scan has to absorb.
@@ -13,15 +13,16 @@ use crate::replica::dead_runs::{Run, RunFinder, RunKind};
 use crate::replica::listing::Listing;
 use crate::replica::step::Turn;
 use crate::unstable::Scan;
+use crate::unstable::index::IndexQuery;
 use crate::unstable::range::{RangeQuery, RowStatus};
 
 use super::Round;
 use super::report::digest_of;
 
 impl Replica {
-    /// Whether the replicas omit dead rows from a query that this node serves.
-    pub(crate) fn omits_dead_rows(&self, query: &RangeQuery) -> bool {
-        matches!(query, RangeQuery::Scan(_)) && self.writes_format_5()
+    /// Whether the replicas omit dead rows from the queries that this node serves.
+    pub(crate) fn omits_dead_rows(&self) -> bool {
+        self.writes_format_5()
     }
 
     /// Lists a page of a strong query. If `omits` is set, also returns the runs of the rows that it has omitted.
@@ -38,9 +39,29 @@ impl Replica {
                 return self.list_omitting(turn, scan, bytes_max, at);
             }
             RangeQuery::Scan(scan) => self.list_scan(turn, scan, bytes_max, at, None)?,
-            RangeQuery::Index(query) => self.list_index(turn, query, bytes_max)?,
+            RangeQuery::Index(query) => {
+                let (mut listing, runs) =
+                    self.list_strong_entries(turn, query, bytes_max, at, omits)?;
+                self.drop_false_entries(query, &mut listing);
+                return Ok((listing, runs));
+            }
         };
         Ok((listing, RunFinder::default()))
+    }
+
+    /// Makes the reads of [`Replica::list_strong`] for an index query, but does not parse the values.
+    pub(crate) fn list_strong_entries(
+        &self,
+        turn: &Turn<'_>,
+        query: &IndexQuery,
+        bytes_max: usize,
+        at: Hlc,
+        omits: bool,
+    ) -> Result<(Listing, RunFinder), Damaged> {
+        let skips = omits.then(|| self.skips(RunKind::Chosen, at));
+        self.list_entries(turn, query, bytes_max, at, skips, |row, record| {
+            Ok(omits && (record.retired || self.chosen_run_of(turn, row, record, at)?.is_some()))
+        })
     }
 
     fn list_omitting(
