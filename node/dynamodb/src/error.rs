@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// The longest message. Messages quote the client's input, which can be much longer.
-const MESSAGE_BYTES_MAX: usize = 8192;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 8192;
 
 /// An error as a DynamoDB client receives it.
 #[derive(Clone, PartialEq, Debug)]

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::Write as _;
 
 use base64::Engine as _;
 use base64::display::Base64Display;
@@ -12,7 +13,9 @@ use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Item, Map, Scalar, Set, Value, too_deep};
-use crate::error::{Error, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter};
+use crate::error::{
+    Error, MESSAGE_BYTES_MAX, Result, SERIALIZATION, VALIDATION, ensure, invalid, invalid_parameter,
+};
 use crate::limits::{ITEM_BYTES_MAX, NESTING_MAX};
 
 /// Serde passes errors as text. This prefix marks those that are a `ValidationException`.
@@ -39,7 +42,13 @@ pub(crate) fn parse_part<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
 }
 
 fn translate(error: serde_json::Error) -> Error {
-    let text = error.to_string();
+    // Serde quotes a whole string that has the wrong type, at up to six times its size. The buffer also has room for the position.
+    let mut start = vec![0_u8; 2 * MESSAGE_BYTES_MAX];
+    let mut unused = &mut start[..];
+    // An error only means that the buffer is full.
+    let _ = write!(unused, "{error}");
+    let unused = unused.len();
+    let text = String::from_utf8_lossy(&start[..start.len() - unused]);
     match text.strip_prefix(INVALID_MARK) {
         Some(message) => invalid(message.rsplit_once(" at line ").map_or(message, |it| it.0)),
         None => Error::new(SERIALIZATION, text),

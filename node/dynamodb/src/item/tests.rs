@@ -163,6 +163,14 @@ fn parsing_stops_before_a_request_expands_without_bound() {
     assert_eq!(error(deep_map), too_deep().message);
 }
 
+#[test]
+fn error_keeps_only_the_start_of_a_long_string_of_the_wrong_type() {
+    let json = format!(r#"{{"a":"{}"}}"#, "\u{7f}".repeat(100_000));
+    let message = parse::<Item>(json.as_bytes()).unwrap_err().message;
+    assert!(message.starts_with("invalid type: string"));
+    assert!(message.capacity() < 100_000, "{}", message.capacity());
+}
+
 /// The bytes that a value has allocated.
 fn heap_bytes(value: &Value) -> usize {
     let of_scalar = |it: &Scalar| match it {
