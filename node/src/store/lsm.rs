@@ -1,8 +1,8 @@
 //! The default engine: one journal, and one log-structured merge tree for each column *family*. Its name in settings is `fjall`.
 //!
-//! A batch is appended to the *journal* and inserted into the write buffers of the trees, which come from the crate `lsm-tree`. The
-//! journal is a sequence of files, called *segments*. When the buffers are full, the segment is *sealed*, all buffers are flushed, and the
-//! *checkpoint* file records that recovery need not replay that segment.
+//! A batch is appended to the *journal* and inserted into the *write buffers* of its families. The journal is a sequence of files, called
+//! *segments*. When the segment or the buffers are full, they are *sealed*. All buffers are then flushed to the trees, which come from the
+//! crate `lsm-tree`, and the *checkpoint* file records that recovery need not replay that segment.
 //!
 //! Large replication log entries stay in their segment, and the tree of the family `Log` holds only *pointers* to them. A flushed segment
 //! is *retained* while it has such entries. `docs/internals/storage.md` gives the reasons for this design.
@@ -25,13 +25,15 @@
 //! 1. This file: opening, writing and closing.
 //! 2. `lsm/segment.rs`, `lsm/batch.rs` and `lsm/checkpoint.rs`: the file formats.
 //! 3. `lsm/journal.rs` and `lsm/recovery.rs`: writing and replaying the journal.
-//! 4. `lsm/read.rs`, `lsm/gaps.rs` and `lsm/frozen.rs`: snapshots, reads, and the views for long reads.
-//! 5. `lsm/workers.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
-//! 6. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
-//! 7. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
-//! 8. `lsm/migration.rs`: converting a store from and to the layout of version 0.2.0.
+//! 4. `lsm/buffer.rs`, `lsm/sources.rs` and `lsm/read_ahead.rs`: the write buffers, and reading them together with the tables.
+//! 5. `lsm/read.rs`, `lsm/gaps.rs` and `lsm/frozen.rs`: snapshots, reads, and the views for long reads.
+//! 6. `lsm/workers.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
+//! 7. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
+//! 8. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
+//! 9. `lsm/migration.rs`: converting a store from and to the layout of version 0.2.0.
 
 mod batch;
+mod buffer;
 mod checkpoint;
 pub(super) mod damage;
 mod expiry;
@@ -43,10 +45,12 @@ mod journal;
 mod manifest;
 mod migration;
 mod read;
+mod read_ahead;
 mod reclaim;
 mod recovery;
 pub(super) mod salvage;
 mod segment;
+mod sources;
 mod table;
 mod tuning;
 mod workers;
@@ -75,6 +79,7 @@ use self::gaps::Gaps;
 use self::garbage::{Measured, Samples};
 use self::journal::Journal;
 use self::read::{LsmView, Snapshots};
+use self::sources::Contents;
 use self::tuning::Tuning;
 use self::workers::Work;
 use super::directory::record_failure;
@@ -108,11 +113,11 @@ struct Db {
     journal: Mutex<Journal>,
     /// The contents of the checkpoint file. The lock is held while the file is written.
     checkpoint: Mutex<Checkpoint>,
-    /// Held while the write buffers change and while a snapshot is published, so that no snapshot shows part of a batch.
-    buffers: Mutex<()>,
-    work: Mutex<Work>,
     /// Held while replaced tables are deleted.
     releasing: Mutex<()>,
+    /// Held while the write buffers change and while a snapshot is published, so that no snapshot shows part of a batch.
+    buffers: Mutex<Contents>,
+    work: Mutex<Work>,
     work_changed: Condvar,
     snapshots: Snapshots,
     /// An entry for each frozen view that may be open.
@@ -186,13 +191,13 @@ impl Db {
             .filter(|it| it.family == Family::Data && it.value.is_some());
         self.gaps.note_puts(puts.map(|it| &it.key[..]));
         let (seqno, mut samples) = (self.seqno.next(), lock(&self.samples));
-        let memtables = self.trees.each_ref().map(AnyTree::active_memtable);
+        let oldest = self.snapshots.oldest_seqno();
         for update in updates {
             samples.offer(&update, seqno);
             if update.deletes_log_entry() {
                 self.log_deletions.fetch_add(1, Ordering::Relaxed);
             }
-            memtables[update.family as usize].insert(update.at(seqno));
+            buffers.insert(update, seqno, oldest);
         }
         self.publish(&buffers);
     }
@@ -450,12 +455,9 @@ impl RawStore for LsmStore {
     }
 
     fn memory_bytes(&self) -> Option<u64> {
-        let bytes = |it: &AnyTree| {
-            (it.pinned_filter_size() + it.pinned_block_index_size()) as u64
-                + it.active_memtable().size()
-        };
-        let replaced = lock(&self.db.work).replaced_bytes();
-        Some(self.db.cache.size() + replaced + self.db.trees.iter().map(bytes).sum::<u64>())
+        let pinned = |it: &AnyTree| (it.pinned_filter_size() + it.pinned_block_index_size()) as u64;
+        let buffered = lock(&self.db.buffers).buffer_bytes();
+        Some(self.db.cache.size() + buffered + self.db.trees.iter().map(pinned).sum::<u64>())
     }
 }
 

@@ -14,7 +14,7 @@ use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
 use lsm_tree::{AbstractTree as _, SeqNo, Slice};
 
-use super::batch::Pointer;
+use super::batch::{Pointer, Update};
 use super::checkpoint::{Checkpoint, Sealed};
 use super::segment::{self, SegmentId, Span, Summary};
 use super::workers::HALT_RUNS;
@@ -127,7 +127,7 @@ impl Db {
                 &span.first,
                 Some(&span.last),
                 Order::Ascending,
-            )? {
+            ) {
                 let (key, value) = pair?;
                 if let Some(pointer) =
                     Pointer::parse(Family::Log, &value).filter(|it| it.segment == number)
@@ -187,15 +187,16 @@ impl Db {
     }
 
     fn replace_pointers(&self, entries: Vec<(Slice, Pointer, Vec<u8>)>) -> Result<(), StoreError> {
-        let (tree, buffers) = (self.tree(Family::Log), lock(&self.buffers));
-        let seqno = self.seqno.next();
+        let (family, buffers) = (Family::Log, lock(&self.buffers));
+        let (seqno, oldest) = (self.seqno.next(), self.snapshots.oldest_seqno());
         for (key, pointer, record) in entries {
             // A batch may have replaced or deleted the entry since it was read.
-            let value = tree
+            let value = buffers.current[family as usize]
                 .get(&key, SeqNo::MAX)
                 .map_err(|it| read_failure(Family::Log, it))?;
             if value.is_some_and(|it| Pointer::parse(Family::Log, &it) == Some(pointer)) {
-                tree.insert(key, record, seqno);
+                let value = Some(record.into());
+                buffers.insert(Update { family, key, value }, seqno, oldest);
             }
         }
         self.publish(&buffers);
@@ -209,7 +210,11 @@ impl Db {
         let mut journal = lock(&self.journal);
         self.critical(|| journal.sync())?;
         let has_moved = std::mem::take(&mut expiry.moved_bytes) > 0;
-        let memtable = has_moved.then(|| self.tree(Family::Log).rotate_memtable());
+        if has_moved {
+            let mut buffers = lock(&self.buffers);
+            buffers.seal(&[Family::Log]);
+            self.publish(&buffers);
+        }
         drop(journal);
         if has_moved {
             self.critical(|| self.flush_tree(Family::Log))?;
@@ -217,8 +222,6 @@ impl Db {
         self.update_checkpoint(numbers, |it| {
             it.retained.retain(|number, _| !numbers.contains(number))
         })?;
-        // Free the buffer only now, because the tree would free it while it blocks all reads.
-        drop(memtable);
         expiry
             .estimated
             .retain(|number, _| !numbers.contains(number));

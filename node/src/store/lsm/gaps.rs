@@ -55,9 +55,7 @@ impl TreeView for DataView<'_> {
 
     fn open(&self, keys: &Range<Bytes>, order: Order) -> Result<Pairs<'_>, StoreError> {
         let (from, to) = (&keys.start[..], Some(&keys.end[..]));
-        let pairs = self
-            .db
-            .range(&self.snapshot, Family::Data, from, to, order)?;
+        let pairs = self.db.range(&self.snapshot, Family::Data, from, to, order);
         Ok(Box::new(pairs))
     }
 

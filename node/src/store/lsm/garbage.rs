@@ -117,7 +117,7 @@ impl Db {
                 continue;
             }
             let snapshot = self.snapshots.newest();
-            let records = self.range(&snapshot, Family::Log, from, Some(&end), Order::Ascending)?;
+            let records = self.range(&snapshot, Family::Log, from, Some(&end), Order::Ascending);
             *from = end;
             for record in records {
                 let (key, value) = record?;

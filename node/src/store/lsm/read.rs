@@ -1,12 +1,12 @@
 //! Snapshots and reads.
 //!
-//! Every read uses a snapshot, which is published after each batch and after each change of the files. A tree keeps the buffers and
-//! tables of its earlier versions until no snapshot needs them, and the same holds for the segments of the journal.
+//! Every read uses a snapshot, which is published after each batch and after each change of the files. Flushed buffers, replaced
+//! tables and expired segments of the journal are kept until no snapshot needs them.
 
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt as _;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -14,10 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
-use lsm_tree::{AbstractTree as _, GlobalTableId, Guard as _, KvPair, SeqNo, Slice};
+use lsm_tree::{GlobalTableId, KvPair, SeqNo, Slice};
 
 use super::batch::Pointer;
+use super::buffer::Keys;
 use super::filter::Segments;
+use super::sources::{AllSources, Contents, Sources};
 use super::{Db, damaged_file, read_failure, segment};
 use crate::lock::lock;
 use crate::store::raw::{RawView, Visit, taken};
@@ -29,26 +31,35 @@ const RUN_BYTES_MAX: u32 = 64 << 10;
 /// Two log entries are neighbors if at most this many bytes are between them.
 const RUN_GAP_BYTES_MAX: u32 = 4096;
 
-/// A snapshot that is held while the write buffers fill up more often than this reveals a bug in its reader, because all of those buffers
-/// stay in memory. No read of one page takes that long.
+/// A snapshot that is held while the write buffers fill up more often than this reveals a bug in its reader, because all tables that were
+/// replaced since then stay on disk. No read of one page takes that long.
 pub(super) const OUTLIVED_BUFFERS_MAX: u64 = 16;
 
 /// The store at one moment.
 pub(super) struct Snapshot {
     /// The snapshot shows the writes with a lower sequence number.
     pub(super) seqno: SeqNo,
+    sources: AllSources,
     segments: Arc<Segments>,
+}
+
+impl Snapshot {
+    pub(super) fn sources(&self, family: Family) -> &Sources {
+        &self.sources[family as usize]
+    }
 }
 
 /// The newest snapshot, and the earlier snapshots that may be in use, oldest first.
 pub(super) struct Snapshots(Mutex<(Arc<Snapshot>, VecDeque<Arc<Snapshot>>)>);
 
 impl Snapshots {
-    pub(super) fn new(seqno: SeqNo, segments: Arc<Segments>) -> Snapshots {
-        Snapshots(Mutex::new((
-            Arc::new(Snapshot { seqno, segments }),
-            VecDeque::new(),
-        )))
+    pub(super) fn new(seqno: SeqNo, contents: &Contents, segments: Arc<Segments>) -> Snapshots {
+        let newest = Snapshot {
+            seqno,
+            sources: Arc::clone(&contents.current),
+            segments,
+        };
+        Snapshots(Mutex::new((Arc::new(newest), VecDeque::new())))
     }
 
     pub(super) fn newest(&self) -> Arc<Snapshot> {
@@ -82,10 +93,11 @@ pub(super) fn file_id(segment: u32) -> GlobalTableId {
 
 impl Db {
     /// Publishes the current state, and returns its sequence number, which exceeds that of every earlier snapshot.
-    pub(super) fn publish(&self, _buffers: &MutexGuard<'_, ()>) -> SeqNo {
+    pub(super) fn publish(&self, contents: &MutexGuard<'_, Contents>) -> SeqNo {
         let seqno = self.seqno.next() + 1;
         self.snapshots.add(Snapshot {
             seqno,
+            sources: Arc::clone(&contents.current),
             segments: self.droppable.segments(),
         });
         seqno
@@ -150,7 +162,8 @@ impl Db {
         key: &[u8],
     ) -> Result<Option<Bytes>, StoreError> {
         let value = self.watched(|| {
-            self.tree(family)
+            snapshot
+                .sources(family)
                 .get(key, snapshot.seqno)
                 .map_err(|it| read_failure(family, it))
         })?;
@@ -161,7 +174,7 @@ impl Db {
         }
     }
 
-    /// The keys and values of a tree with `from <= key < to`. Pointers are not followed.
+    /// The keys and values of a family with `from <= key < to`. Pointers are not followed.
     pub(super) fn range<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -169,30 +182,15 @@ impl Db {
         from: &[u8],
         to: Option<&[u8]>,
         order: Order,
-    ) -> Result<impl Iterator<Item = Result<KvPair, StoreError>> + use<'a>, StoreError> {
-        // A tree has no empty keys, not even as bounds.
-        let from = if from.is_empty() {
-            Bound::Unbounded
-        } else {
-            Bound::Included(from)
-        };
-        let to = to.map_or(Bound::Unbounded, Bound::Excluded);
-        let pairs = self.watched(|| {
-            Ok(self
-                .tree(family)
-                .range::<&[u8], _>((from, to), snapshot.seqno, None))
-        })?;
-        let mut pairs = order.arrange(pairs);
+    ) -> impl Iterator<Item = Result<KvPair, StoreError>> + use<'a> {
+        let (sources, keys) = (snapshot.sources(family), Keys::new(from, to));
+        let mut writes = sources.scan(&self.files, &keys, order, snapshot.seqno);
         let mut next = move || {
-            pairs
-                .next()
-                .map(|it| it.into_inner())
-                .transpose()
-                .map_err(|it| read_failure(family, it))
+            let put = writes.find(|it| !it.as_ref().is_ok_and(|it| it.is_tombstone()));
+            let put = put.transpose().map_err(|it| read_failure(family, it));
+            put.map(|it| it.map(|it| (it.key.user_key, it.value)))
         };
-        Ok(std::iter::from_fn(move || {
-            self.watched(&mut next).transpose()
-        }))
+        std::iter::from_fn(move || self.watched(&mut next).transpose())
     }
 }
 
@@ -217,7 +215,7 @@ impl Drop for LsmView {
         if outlived > OUTLIVED_BUFFERS_MAX {
             tracing::warn!(
                 buffers = outlived,
-                "a slow read has kept write buffers in memory; report this as a bug"
+                "a slow read has kept replaced tables on disk; report this as a bug"
             );
         }
         debug_assert!(
@@ -276,7 +274,7 @@ impl RawView for LsmView {
         }
         let (mut pairs, mut run) = (
             self.db
-                .range(&self.snapshot, family, from, to, order)?
+                .range(&self.snapshot, family, from, to, order)
                 .peekable(),
             Vec::new(),
         );

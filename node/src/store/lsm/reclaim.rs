@@ -133,7 +133,7 @@ impl Db {
     fn live_records_fit(&self, family: Family, room: &Room<'_>) -> Result<bool, StoreError> {
         let mut bytes = 0;
         let snapshot = self.snapshots.newest();
-        for record in self.range(&snapshot, family, &[], None, Order::Ascending)? {
+        for record in self.range(&snapshot, family, &[], None, Order::Ascending) {
             let (key, value) = record?;
             if self.droppable.forgotten[family as usize]
                 .end_at(&key)

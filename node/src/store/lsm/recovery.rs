@@ -8,15 +8,16 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use hansa_consistency::port::Family;
-use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
+use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SeqNo, SequenceNumberCounter};
 
-use super::batch::{self, Update};
+use super::batch;
 use super::checkpoint::Checkpoint;
 use super::filter::{Droppable, Filter};
 use super::journal::Journal;
 use super::manifest::{Manifest, tree_path};
 use super::read::Snapshots;
 use super::segment::{self, FIRST_FRAME, Frame, SegmentId, Summary};
+use super::sources::Contents;
 use super::tuning::{self, Tuning};
 use super::workers::{Flush, Work};
 use super::{Db, FAMILIES, broken, failure, read_required, require};
@@ -95,16 +96,6 @@ impl Trees {
         };
         checkpoint.write(db)?;
         set_layout(db, Layout::Segments)
-    }
-
-    fn insert(&self, updates: Vec<Update>) {
-        let (seqno, memtables) = (
-            self.seqno.next(),
-            self.all.each_ref().map(AnyTree::active_memtable),
-        );
-        for update in updates {
-            memtables[update.family as usize].insert(update.at(seqno));
-        }
     }
 }
 
@@ -198,6 +189,7 @@ impl Db {
         let checkpoint = Checkpoint::read(db)?;
         check_files(db, &checkpoint)?;
         let trees = Trees::open(db, options, keys)?;
+        let mut contents = Contents::of(&trees.all);
         let (mut work, mut batches, mut log_deletions) = (Work::default(), checkpoint.batches, 0);
         let journal = read_journal(db, checkpoint.unflushed, |id, content, frames| {
             let mut summary = Summary::default();
@@ -206,13 +198,16 @@ impl Db {
                     batch::decode(frame.body, id.body_at(frame.at), keys.map(|it| &**it))?;
                 summary.add(&updates);
                 log_deletions += updates.iter().filter(|it| it.deletes_log_entry()).count() as u64;
-                trees.insert(updates);
+                let seqno = trees.seqno.next();
+                for update in updates {
+                    contents.insert(update, seqno, SeqNo::MAX);
+                }
                 batches += 1;
             }
             let journal = Journal::resume(db, id, batches, content, summary)?;
             if let Some(seal) = frames.last().filter(|it| it.is_seal()) {
                 work.queue(
-                    &trees.all,
+                    &mut contents,
                     Flush {
                         id,
                         sealed: journal.sealed(seal.at as u64),
@@ -227,7 +222,7 @@ impl Db {
         trees.droppable.list_segments(&checkpoint);
         Ok(Db {
             path: db.to_owned(),
-            snapshots: Snapshots::new(trees.seqno.get(), trees.droppable.segments()),
+            snapshots: Snapshots::new(trees.seqno.get(), &contents, trees.droppable.segments()),
             trees: trees.all,
             cache: trees.cache,
             files: trees.files,
@@ -239,7 +234,7 @@ impl Db {
             expiry: Mutex::default(),
             journal: Mutex::new(journal),
             checkpoint: Mutex::new(checkpoint),
-            buffers: Mutex::default(),
+            buffers: Mutex::new(contents),
             work: Mutex::new(work),
             releasing: Mutex::default(),
             work_changed: Default::default(),

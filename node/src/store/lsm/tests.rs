@@ -1,7 +1,9 @@
 //! Helpers for the tests of the engine.
 
+mod buffer;
 mod expiry;
 mod frozen;
+mod reads;
 mod recovery;
 mod trees;
 

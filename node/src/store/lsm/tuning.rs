@@ -27,15 +27,15 @@ const BUFFER_BYTES_MIN: u64 = 12 * MIB;
 /// The largest budget, in bytes. A tree splits a flush at 64 MiB, and would count the second table as a run.
 const BUFFER_BYTES_MAX: u64 = 60 * MIB;
 
-/// The memory that the write buffers take under a heavy load, as a multiple of their budget.
-///
-/// Each family has an active buffer and one that is being flushed. A compaction also keeps the buffer that was active at its start in
-/// memory until it ends (`merge_tables` in `lsm-tree`), and the allocator rounds up the size of each record.
-const BUFFERS_IN_MEMORY: u64 = 4;
+/// The budget of the write buffers is the cache divided by this number.
+const CACHE_DIVISOR: u64 = 4;
+
+/// Under a heavy load, each family has an active buffer and one that is being flushed.
+const BUFFERS_IN_MEMORY: u64 = 2;
 
 /// The write buffers may take this many bytes before their memory is subtracted from the `cache` setting. This allowance is part of the 256
 /// MiB that a node may use in addition to its cache. It covers the smallest buffers, which can take more than a small cache has.
-const BUFFER_MEMORY_UNCHARGED: u64 = BUFFERS_IN_MEMORY * BUFFER_BYTES_MIN;
+const BUFFER_MEMORY_UNCHARGED: u64 = 48 * MIB;
 
 /// [`block_capacity`] subtracts allocation overhead only from the block cache's memory above this many bytes.
 const BLOCK_CACHE_BYTES_BASE: u64 = 16 * MIB;
@@ -62,8 +62,11 @@ const FILTERS_PARTITIONED: [bool; 2] = [false, true];
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Tuning {
     pub(super) block_cache_bytes: u64,
-    /// The size of all write buffers together, or of a segment of the journal, that starts a flush.
+    /// The budget of the write buffers: the size of a segment of the journal that starts a flush.
     pub(super) buffer_bytes: u64,
+    /// The memory of all active write buffers together that starts a flush. It exceeds the budget by a third, which is about what the
+    /// index and the allocator add to rows of 1 kB.
+    pub(super) buffer_memory_bytes: u64,
     /// The number of runs in level 0 that starts a compaction of the rows or the logs.
     runs: u64,
 }
@@ -77,14 +80,17 @@ impl Tuning {
 
     pub(super) fn new(cache_bytes: u64, disk_bytes: Option<u64>) -> Tuning {
         let level_bytes = disk_bytes.unwrap_or(u64::MAX) / DISK_DIVISOR;
-        let wanted = (cache_bytes / BUFFERS_IN_MEMORY).min(level_bytes / RUNS_MIN);
+        let wanted = (cache_bytes / CACHE_DIVISOR).min(level_bytes / RUNS_MIN);
         let buffer_bytes = wanted.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) / MIB * MIB;
         // Each run keeps its filter in memory, so allow more runs only with larger buffers, which imply a larger cache.
         let runs = (buffer_bytes / (3 * MIB)).min(level_bytes / buffer_bytes);
-        let charged = (BUFFERS_IN_MEMORY * buffer_bytes).saturating_sub(BUFFER_MEMORY_UNCHARGED);
+        let buffer_memory_bytes = buffer_bytes + buffer_bytes / 3;
+        let charged =
+            (BUFFERS_IN_MEMORY * buffer_memory_bytes).saturating_sub(BUFFER_MEMORY_UNCHARGED);
         Tuning {
             block_cache_bytes: block_capacity(cache_bytes - charged),
             buffer_bytes,
+            buffer_memory_bytes,
             runs: runs.clamp(RUNS_MIN, RUNS_MAX),
         }
     }
@@ -142,7 +148,7 @@ fn block_capacity(memory_bytes: u64) -> u64 {
 }
 
 /// The size of a data block, which is the unit of a disk read. Logs are read in long sequential scans, so larger blocks save reads.
-fn block_bytes(family: Family) -> u32 {
+pub(super) fn block_bytes(family: Family) -> u32 {
     match family {
         Family::Log => 32 << 10,
         Family::Data | Family::Slot | Family::Meta | Family::Ledger => 4 << 10,

@@ -7,17 +7,20 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
 use lsm_tree::compaction::Leveled;
-use lsm_tree::{AbstractTree as _, AnyTree, Memtable, SeqNo};
+use lsm_tree::{AbstractTree as _, SeqNo};
 
+use super::buffer::Keys;
 use super::checkpoint::{Checkpoint, Sealed};
 use super::journal::Journal;
 use super::manifest::tree_path;
 use super::read::file_id;
 use super::recovery::manifest_numbers;
 use super::segment::{self, SegmentId};
-use super::{Db, FAMILIES, failure};
+use super::sources::{Contents, Tables};
+use super::{Db, failure};
 use crate::lock::lock;
 use crate::store::StoreError;
 
@@ -49,37 +52,19 @@ pub(super) struct Work {
     flushes: VecDeque<Flush>,
     /// Whether each compaction thread should look for work.
     is_due: [bool; COMPACTORS.len()],
-    /// The write buffers that were replaced, oldest first. They are freed from here, because a tree would free them while it blocks all reads.
-    memtables: Vec<(Family, Arc<Memtable>)>,
     /// The segments to delete, each with the sequence number of the first snapshot that does not need it.
     expired: Vec<(SeqNo, u32)>,
 }
 
 impl Work {
-    /// The size of the replaced write buffers that are still in memory.
-    pub(super) fn replaced_bytes(&self) -> u64 {
-        self.memtables.iter().map(|it| it.1.size()).sum()
-    }
-
-    /// The replaced write buffers of a family that are still in memory, newest first.
-    pub(super) fn replaced(&self, family: Family) -> impl Iterator<Item = &Arc<Memtable>> {
-        let newest_first = self.memtables.iter().rev();
-        newest_first
-            .filter(move |it| it.0 == family)
-            .map(|it| &it.1)
-    }
-
-    /// Whether all replaced write buffers are in tables.
+    /// Whether all sealed segments are in tables.
     pub(super) fn is_flushed(&self) -> bool {
         self.flushes.is_empty()
     }
 
-    /// Replaces the write buffers, and queues their flush.
-    pub(super) fn queue(&mut self, trees: &[AnyTree; FAMILIES], flush: Flush) {
-        for (family, tree) in Family::ALL.into_iter().zip(trees) {
-            self.memtables
-                .extend(tree.rotate_memtable().map(|it| (family, it)));
-        }
+    /// Seals the write buffers, and queues their flush.
+    pub(super) fn queue(&mut self, contents: &mut Contents, flush: Flush) {
+        contents.seal(&Family::ALL);
         self.flushes.push_back(flush);
     }
 }
@@ -152,12 +137,8 @@ impl Db {
     /// Locks the journal for a batch. First starts a new segment if the segment or the write buffers are full.
     pub(super) fn make_room(&self) -> Result<MutexGuard<'_, Journal>, StoreError> {
         let is_full = |journal: &Journal| {
-            let buffered: u64 = self
-                .trees
-                .iter()
-                .map(|it| it.active_memtable().size())
-                .sum();
-            buffered.max(journal.len()) >= self.tuning.buffer_bytes
+            journal.len() >= self.tuning.buffer_bytes
+                || lock(&self.buffers).active_bytes() >= self.tuning.buffer_memory_bytes
         };
         let journal = lock(&self.journal);
         if !is_full(&journal) {
@@ -177,17 +158,14 @@ impl Db {
     fn rotate(&self, journal: &mut Journal) -> Result<(), StoreError> {
         let (id, batches) = (journal.id, journal.batches);
         let sealed = self.critical(|| journal.rotate(&self.path))?;
-        let _buffers = lock(&self.buffers);
-        self.update_work(|it| {
-            it.queue(
-                &self.trees,
-                Flush {
-                    id,
-                    sealed,
-                    batches,
-                },
-            )
-        });
+        let mut buffers = lock(&self.buffers);
+        let flush = Flush {
+            id,
+            sealed,
+            batches,
+        };
+        self.update_work(|it| it.queue(&mut buffers, flush));
+        self.publish(&buffers);
         Ok(())
     }
 
@@ -203,13 +181,39 @@ impl Db {
             .map(drop)
     }
 
-    /// Writes the replaced buffers of a family to a table.
+    /// Writes each sealed buffer of a family to a table. The table needs only the last write to each key, because an earlier snapshot
+    /// reads the buffer instead.
     pub(super) fn flush_tree(&self, family: Family) -> Result<(), StoreError> {
         let tree = self.tree(family);
-        let flushed = tree.flush(&tree.get_flush_lock(), self.snapshots.oldest_seqno());
-        flushed
-            .map(drop)
-            .map_err(|it| failure("flushing a write buffer", it))
+        let failed = |error| failure("flushing a write buffer", error);
+        let _flushing = tree.get_flush_lock();
+        loop {
+            let Some(buffer) = lock(&self.buffers).oldest_sealed(family) else {
+                return Ok(());
+            };
+            let writes = buffer.scan(&Keys::new(&[], None), Order::Ascending, SeqNo::MAX);
+            if let Some((tables, _)) = tree.flush_to_tables(writes.map(Ok)).map_err(failed)? {
+                tree.register_tables(&tables, None, None, &[], self.snapshots.oldest_seqno())
+                    .map_err(failed)?;
+            }
+            self.list_tables(family);
+            let mut buffers = lock(&self.buffers);
+            buffers.remove_oldest_sealed(family);
+            self.publish(&buffers);
+        }
+    }
+
+    /// Makes later snapshots read the current tables of a family's tree.
+    fn list_tables(&self, family: Family) {
+        let tree = self.tree(family);
+        let listed = self.snapshots.newest().sources(family).tables.version;
+        if tree.current_version().id() > listed {
+            // List the tables before blocking writes, because the tree is locked while it syncs its manifest.
+            let tables = Arc::new(Tables::of(tree));
+            let mut buffers = lock(&self.buffers);
+            buffers.set_tables(family, &tables);
+            self.publish(&buffers);
+        }
     }
 
     fn run_flushes(&self) -> Result<(), StoreError> {
@@ -310,6 +314,7 @@ impl Db {
     /// Waits for the existing snapshots to close, and frees the buffers, tables and segments that no snapshot needs. Returns whether all
     /// of those snapshots were closed in time.
     pub(super) fn release_within(&self, patience: Duration) -> Result<bool, StoreError> {
+        Family::ALL.into_iter().for_each(|it| self.list_tables(it));
         let (newest, began) = (self.publish(&lock(&self.buffers)), Instant::now());
         // Closing a snapshot signals nothing, which keeps reads cheap.
         while self.snapshots.oldest_seqno() < newest && began.elapsed() < patience {
@@ -329,12 +334,9 @@ impl Db {
             drop((versions, replaced));
             freed.map_err(|it| failure("deleting replaced tables", it))?;
         }
-        drop(releasing);
+        let unused = lock(&self.buffers).take_unused();
+        drop((unused, releasing));
         let mut work = lock(&self.work);
-        let memtables: Vec<_> = work
-            .memtables
-            .extract_if(.., |it| Arc::strong_count(&it.1) == 1)
-            .collect();
         // Delete under the lock, so that a concurrent erasure does not end before the file is gone.
         while let Some(index) = work.expired.iter().position(|it| it.0 <= oldest) {
             let number = work.expired[index].1;
@@ -346,7 +348,6 @@ impl Db {
                 _ => work.expired.swap_remove(index),
             };
         }
-        drop((work, memtables));
         Ok(oldest >= newest)
     }
 }

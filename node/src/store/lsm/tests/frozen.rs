@@ -111,11 +111,10 @@ fn a_frozen_view_includes_the_buffers_that_wait_for_a_flush() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     write(&store, Family::Data, 1, &[("a", text("sealed"))]);
-    let sealed = store.db.tree(Family::Data).active_memtable();
     std::thread::scope(|scope| {
         let no_flush = store.db.tree(Family::Data).get_flush_lock();
         scope.spawn(|| store.db.flush().unwrap());
-        while Arc::ptr_eq(&sealed, &store.db.tree(Family::Data).active_memtable()) {
+        while lock(&store.db.work).is_flushed() {
             std::thread::yield_now();
         }
         write(&store, Family::Data, 1, &[("b", text("active"))]);
@@ -142,7 +141,7 @@ fn a_frozen_view_keeps_no_write_buffer_and_no_later_table() {
     }
     // No compaction is running after this one, because a whole compaction excludes the others and leaves them no work.
     store.db.compact_whole(Family::Data).unwrap();
-    assert_eq!(lock(&store.db.work).replaced_bytes(), 0);
+    assert_eq!(lock(&store.db.buffers).buffer_bytes(), 0);
     assert_eq!(table_files(&store), 2);
     let expected = [(key(1, "a"), text("table")), (key(1, "b"), text("buffer"))];
     assert_eq!(rows(&*view, Family::Data), expected);
@@ -158,7 +157,7 @@ fn a_frozen_view_keeps_no_write_buffer_and_no_later_table() {
 fn freezing_flushes_large_buffers_unless_the_disk_must_not_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    let value = Some(Bytes::from(vec![7; COPY_BYTES_MAX]));
+    let value = Some(Bytes::from(vec![7; COPY_BYTES_MAX as usize]));
     write(&store, Family::Data, 1, &[("a", value.clone())]);
     for may_flush in [false, true] {
         let view = freeze(&store, may_flush);

@@ -67,14 +67,15 @@ fn tuning_subtracts_large_write_buffers_and_allocation_overhead_from_the_block_c
     };
     assert_eq!(sizes(4, None), (4, 12));
     assert_eq!(sizes(16, None), (16, 12));
-    assert_eq!(sizes(128, None), (40, 32));
-    assert_eq!(sizes(256, None), (52, 60));
-    assert_eq!(sizes(512, None), (244, 60));
-    assert_eq!(sizes(8192, None), (6004, 60));
+    assert_eq!(sizes(128, None), (72, 32));
+    assert_eq!(sizes(256, None), (112, 60));
+    assert_eq!(sizes(512, None), (304, 60));
+    assert_eq!(sizes(8192, None), (6064, 60));
     assert_eq!(sizes(8192, Some(512)), (6148, 12), "a small disk");
     for cache in 4..1024 {
-        let (blocks, buffers) = sizes(cache, None);
-        assert!(blocks + 4 * buffers <= cache + 48, "{cache} MiB");
+        let tuning = Tuning::new(cache * MIB, None);
+        let memory = tuning.block_cache_bytes + 2 * tuning.buffer_memory_bytes;
+        assert!(memory <= (cache + 48) * MIB, "{cache} MiB");
     }
 }
 
@@ -251,7 +252,8 @@ fn writes_that_wait_for_level_0_start_its_compaction() {
         };
         store.apply(&RawBatch::unencoded(&[write])).unwrap();
         // This flush bypasses the engine's threads, so they do not look for a compaction.
-        tree.flush_active_memtable(0).unwrap();
+        lock(&store.db.buffers).seal(&[Family::Data]);
+        store.db.flush_tree(Family::Data).unwrap();
     }
     assert_eq!(tree.l0_run_count(), workers::HALT_RUNS);
     store.db.wait_for_workers(workers::HALT_RUNS).unwrap();
