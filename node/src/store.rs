@@ -406,7 +406,7 @@ impl FromStr for Engine {
 /// The options for opening a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers take about 40 MiB in addition.
+    /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers take about 32 MiB in addition.
     pub cache_bytes: u64,
     /// The free disk space below which writes are rejected, in bytes. Engines need this space for flushes and compactions, and most
     /// do not survive running out of space during one. [`Store::housekeep`] raises the reserve if the engine's compactions need
