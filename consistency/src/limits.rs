@@ -397,6 +397,10 @@ pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
 #[doc(hidden)]
 pub use TRANSFER_PAGE_BYTES as HANDOVER_BYTES_MAX;
 
+/// A page of change history is this many times as large as a page of votes, and proportionally fewer pages are in flight. The store seeks
+/// in all of its tables for each page and reads up to 64 KiB beyond the page's end, so small pages multiply the sender's reads.
+pub(crate) const HISTORY_PAGE_FACTOR: usize = 4;
+
 /// The time after which a request for a page of votes is repeated, in milliseconds.
 pub const TRANSFER_AGAIN_MS: u64 = 2000;
 

@@ -1341,6 +1341,12 @@ rules! {
     StrongScanOmitsUnchosen: Stories("deleted_rows");
     /// A restore does not change the ID by which edge sites know a keyspace.
     RestoreKeepsKeyspaceId: Stories("repeated_restores");
+    /// A rebalancing ends, and the old replicas delete a shard, before the new replica has copied its change history.
+    MoveEndsWithoutHistory: Simulator, Script("a_new_replica_serves_before_its_history_has_arrived");
+    /// A new replica permanently rejects a cursor whose change history it is still copying.
+    MissingHistoryIsTooOld: Simulator, Script("a_new_replica_serves_before_its_history_has_arrived");
+    /// A new replica serves readers before it knows since when the old replicas have a change history.
+    ServedWithoutHorizons: Script("a_new_replica_knows_the_horizons_before_it_serves");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -39,6 +39,9 @@ const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
 /// The most characters of a client's name for an index that an error repeats. No valid name is longer.
 const QUOTED_CHARS_MAX: usize = 64;
 
+/// The start of the message of [`Failure::history_arriving`], by which other nodes recognize that error.
+const HISTORY_ARRIVING: &str = "a new replica is still copying the change history";
+
 /// Information that only some failures have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Details {
@@ -244,6 +247,20 @@ impl Failure {
             ago.as_secs()
         );
         Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
+    }
+
+    /// The cursor is older than the part of the change history that rebalancing has copied so far.
+    pub(crate) fn history_arriving() -> Failure {
+        let message = format!(
+            "{HISTORY_ARRIVING} for this start position; retry later with the same position. \
+             `hansa topology status` shows the progress"
+        );
+        Failure::rejected(Reason::TooStale, message)
+    }
+
+    /// Whether this is the error of [`Failure::history_arriving`], from this node or from another node.
+    pub(crate) fn is_history_arriving(&self) -> bool {
+        self.has_reason(Reason::TooStale) && self.message.contains(HISTORY_ARRIVING)
     }
 
     /// The cursor belongs to the predecessor of a keyspace that was restored to the Unix time `to_ms`.

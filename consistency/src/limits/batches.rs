@@ -37,7 +37,7 @@ pub struct BatchSizes {
     pub push_bytes: usize,
     /// Shards in one attempt to seal a writer's logs. A *seal* is a region's decision about where those logs end.
     pub sealed_shards: usize,
-    /// Shards whose votes or change history a node requests from other replicas concurrently.
+    /// Shards whose votes a node requests from other replicas concurrently. It requests the change history of fewer shards, in larger pages.
     pub transferred_shards: usize,
     /// Rows that a new voter proposes concurrently. It proposes a row if it could not adopt the votes that other replicas
     /// sent for that row.
@@ -143,7 +143,7 @@ impl Default for BatchSizes {
             sealed_shards: limits::SEAL_SHARDS_MAX,
             transferred_shards: limits::TRANSFER_SHARDS_MAX,
             proposed_rows: limits::TRANSFER_PROPOSED_MAX,
-            history_bytes: limits::TRANSFER_PAGE_BYTES,
+            history_bytes: limits::HISTORY_PAGE_FACTOR * limits::TRANSFER_PAGE_BYTES,
             tombstone_search_shards: limits::COLLECT_SHARDS_LOOKED,
             tombstone_search_bytes: limits::COLLECT_BYTES_SEEN,
             collected_rows: limits::COLLECT_ROWS_MAX,

@@ -33,7 +33,7 @@ pub struct HistoryRequest {
     pub(crate) round: u64,
     /// The requester does not want entries with this timestamp or an older one.
     pub(crate) since: Hlc,
-    /// The newest missing entry of each log.
+    /// The newest missing entry of each log. Empty if the requester wants only the horizons.
     pub(crate) logs: Vec<Prefix>,
 }
 

@@ -43,11 +43,38 @@ fn values(page: &str) -> Vec<usize> {
 #[test]
 fn a_history_copy_obeys_the_rate_limit_and_resumes_after_a_restart() {
     let mut play = node_with_history("");
+    for command in [
+        "move a1 a2 rate=4000",
+        "tick 1s",
+        "join a2",
+        "until a2 moved",
+        "tick 1s",
+    ] {
+        assert_eq!(play.run(command), "");
+    }
+    assert_eq!(play.run("stages"), "a1=moved* a2=moved*");
+    for command in ["crash a2", "start a2", "tick 1s"] {
+        assert_eq!(play.run(command), "");
+    }
+    assert_eq!(
+        play.run("changes a2 registers first"),
+        "history is arriving"
+    );
+    for command in ["until a2 none", "tick 1s"] {
+        assert_eq!(play.run(command), "");
+    }
+    let page = play.run("changes a2 registers first");
+    assert_eq!(values(&page), Vec::from_iter(0..WRITES));
+}
+
+#[test]
+fn below_format_5_a_new_replica_copies_the_history_before_it_votes() {
+    let mut play = node_with_history("format=4");
     for command in ["move a1 a2 rate=4000", "tick 1s", "join a2", "tick 3s"] {
         play.run(command);
     }
     assert_eq!(play.run("stages"), "a1=learning* a2=learning*");
-    for command in ["crash a2", "start a2", "until a2 none", "tick 1s"] {
+    for command in ["until a2 none", "tick 1s"] {
         assert_eq!(play.run(command), "");
     }
     let page = play.run("changes a2 registers first");

@@ -213,7 +213,8 @@ impl Replica {
                 .is_some()
         };
         let waiting = fetches.waiting.iter().filter(answers).map(|it| *it.0);
-        let due = self.select_transfers(fetches.in_flight.keys(), waiting);
+        let most = self.batches.transferred_shards;
+        let due = self.select_transfers(most, fetches.in_flight.keys(), waiting);
         for shard in due {
             self.fetch_from_next_holder(turn, shard);
         }

@@ -99,6 +99,8 @@ pub struct Resolved {
     pub(crate) tombstone_retention: Duration,
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
+    /// Whether rebalancing is still copying the history of some of these shards to this node.
+    awaits_history: bool,
     pub(crate) topology: Arc<Topology>,
     /// The bytes that a stream loads from one log at a time.
     pub(crate) read_ahead_bytes: usize,
@@ -127,6 +129,13 @@ impl Resolved {
     /// shards without this node learning of them. Empty at the other levels.
     pub fn without_quorum(&self) -> &[ShardId] {
         &self.without_quorum
+    }
+
+    /// Whether older changes are still being copied to this node. If so, a cursor that is too old now may be served later, and its reader
+    /// must retry instead of giving up.
+    #[doc(hidden)]
+    pub fn awaits_history(&self) -> bool {
+        self.awaits_history
     }
 
     /// The timestamp of each region's newest applied entry, which can be later than its resolved timestamp.
@@ -240,6 +249,9 @@ impl Replica {
             gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, node, *gap)));
         let mut staleness = read.iter().map(|it| self.staleness(now.monotonic, it.0));
         let retired = read.iter().map(|it| it.1.watermarks.retired).max();
+        let is_arriving = |(shard, held): &(ShardId, &Shard)| {
+            held.placement.stage().is_some() && self.lacks_history(*shard)
+        };
         let mut resolved = Resolved {
             keyspace,
             shards: read.iter().map(|it| it.0).collect(),
@@ -266,6 +278,8 @@ impl Replica {
             retired: retired.unwrap_or_default(),
             tombstone_retention: self.retention.deleted,
             horizon: self.history_horizon(keyspace),
+            awaits_history: read.iter().any(is_arriving)
+                && !self.rules.broken(Mutant::MissingHistoryIsTooOld),
             topology: self.topology.clone(),
             read_ahead_bytes: self.batches.stream_read_bytes,
             rules: self.rules,

@@ -179,8 +179,12 @@ pub(crate) fn read(
             true => Cursor::rows(&resolved),
             false => Cursor::now(&resolved),
         });
+    let too_old = match resolved.awaits_history() {
+        true => "history is arriving",
+        false => "too old",
+    };
     if cursor.predates_store(&resolved).is_some() {
-        return vec!["too old".to_owned()];
+        return vec![too_old.to_owned()];
     }
     // A node never moves a stable cursor back.
     if resolved.is_stable && !cursor.is_covered(&resolved) {
@@ -213,7 +217,7 @@ pub(crate) fn read(
     };
     let page = match page {
         Ok(page) => page,
-        Err(ChangesError::TooOld { .. }) => return vec!["too old".to_owned()],
+        Err(ChangesError::TooOld { .. }) => return vec![too_old.to_owned()],
         Err(other) => return vec![other.to_string()],
     };
     let waits = !resolved.waits_for.is_empty();

@@ -299,6 +299,8 @@ fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
         | Mutant::RowsHideChanges
         | Mutant::HistoryForgotten
         | Mutant::HistoryNotMoved
+        | Mutant::MoveEndsWithoutHistory
+        | Mutant::MissingHistoryIsTooOld
         | Mutant::CopyKeepsHistory => Profile::add_readers,
         Mutant::JoinedUnequal => |profile| {
             profile.replicas = profile.replicas.max(2);
@@ -498,7 +500,9 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
             Some(Shape::Away)
         }
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
-        Mutant::HistoryNotMoved => Some(Shape::Moving),
+        Mutant::HistoryNotMoved
+        | Mutant::MoveEndsWithoutHistory
+        | Mutant::MissingHistoryIsTooOld => Some(Shape::Moving),
         Mutant::RenewalHidesLoss => Some(Shape::Evicting),
         Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
         Mutant::ForgottenWhenAgreed

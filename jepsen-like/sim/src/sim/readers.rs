@@ -17,7 +17,7 @@
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
 //! - R7: at level `stable`, a majority of the shard's replicas in every region has a version by the time it is delivered.
 //!   With `writers_only`, this holds for every region that writes. Every replica has it by the time a backup reads it at that level.
-//! - R11: rebalancing does not shorten the change history.
+//! - R11: rebalancing does not shorten the change history. A reader may have to wait for it, but only in the stage `moved`.
 //! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
 //!   tombstones were collected.
 //! - R13: a feed returns the same changes as reads of the store at each of its tips.
@@ -391,6 +391,7 @@ impl Readers {
                 reader.begin_anew();
                 return Some(true);
             }
+            Err(ChangesError::TooOld { .. }) if shares.await_history() => return None,
             Err(ChangesError::TooOld { oldest }) => {
                 let allowed = |it| self.history.allowed(it, reader.keyspace, world.now_us);
                 if shares.nodes().all(|it| oldest > allowed(it)) {

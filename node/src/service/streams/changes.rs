@@ -412,7 +412,7 @@ impl Edge {
             Start::Rows => Cursor::rows(resolved),
             Start::Time(moment) => Cursor::at(resolved, *moment),
             Start::Cursor(cursor) => match cursor.predates_store(resolved) {
-                Some(oldest) => return Err(self.too_old(oldest)),
+                Some(oldest) => return Err(self.too_old(oldest, resolved.awaits_history())),
                 None => cursor.clone(),
             },
         };
@@ -473,7 +473,11 @@ impl Edge {
         Failure::rejected(Reason::TooStale, why)
     }
 
-    fn too_old(&self, oldest: Hlc) -> Failure {
+    /// The error for a cursor from before the time `oldest`. It is temporary if the node `awaits_history` from rebalancing.
+    fn too_old(&self, oldest: Hlc, awaits_history: bool) -> Failure {
+        if awaits_history {
+            return Failure::history_arriving();
+        }
         let ago = Duration::from_millis(self.driver.now().wall_ms.saturating_sub(oldest.ms()));
         Failure::cursor_too_old(oldest.ms() + 1, ago)
     }
@@ -486,6 +490,7 @@ impl Edge {
         wanted: &ChangesQuery,
     ) -> Result<Page, Failure> {
         let (filter, is_log) = (wanted.filter.clone(), wanted.is_log);
+        let awaits_history = tip.resolved.awaits_history();
         let turn = Arc::clone(&self.streams.changes.reads)
             .acquire_owned()
             .await;
@@ -498,7 +503,7 @@ impl Edge {
         });
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
             Ok(page) => Ok(page),
-            Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest)),
+            Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest, awaits_history)),
             Err(damage) => Err(Failure::rejected(
                 Reason::Damaged,
                 format!("{damage}; send the request to another node"),
@@ -551,7 +556,9 @@ fn is_specific_to_node(failure: &Failure) -> bool {
         Reason::Damaged,
         Reason::StoreFailed,
     ];
-    failure.is_cursor_too_old() || reasons.into_iter().any(|it| failure.has_reason(it))
+    failure.is_cursor_too_old()
+        || failure.is_history_arriving()
+        || reasons.into_iter().any(|it| failure.has_reason(it))
 }
 
 pub(crate) fn late() -> Failure {

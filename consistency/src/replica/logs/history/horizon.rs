@@ -8,7 +8,7 @@
 //!   this store knows of, so every cursor that the current cluster has issued is newer.
 //! - The only replica of a shard loses its disk. The *shard horizon* is the first startup on the new disk.
 //!
-//! A new replica inherits both horizons together with the history.
+//! A new replica inherits both horizons before it serves readers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

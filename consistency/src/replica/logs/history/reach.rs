@@ -46,7 +46,7 @@ impl Replica {
     /// The time after which the change history of every log is complete. The cost grows only with the number of shards
     /// that are being copied to this node, and the maintenance timer caches the result.
     pub(super) fn history_complete_since(&self) -> Hlc {
-        // No stream reads the system keyspace, or a shard that is still being copied.
+        // No stream reads the system keyspace. A reader waits for the history of a shard that is still being copied.
         let is_read = |shard: ShardId| {
             shard.keyspace != KeyspaceId::SYSTEM
                 && self.shards.contains_key(&shard)

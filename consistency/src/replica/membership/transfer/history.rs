@@ -7,15 +7,24 @@
 //! The node copies the rows of all shards before any history, so that the rows get the whole rate limit, and the store receives rows and
 //! old entries in separate batches. No copy of rows waits for a history, so this order cannot deadlock.
 //!
-//! A rebalancing has three *stages*, and a node does not complete a stage while history is missing. The history is therefore in place
-//! before the node serves readers, and before the old replicas delete the shard. `logs/history/backfill.rs` reads and stores the entries.
+//! A rebalancing has the *stages* `learning`, `joint` and `moved`. The entries are copied in `moved`, when the new replica already votes and
+//! serves clients. Before that, it requests only the *horizons*, which reveal logs that have disappeared (`logs/history/horizon.rs`).
+//! Below stored format 5, it also copies the entries in `learning`, because another new replica may run a version that waits for them.
+//!
+//! # Invariants
+//!
+//! - A new replica has a shard's horizons before it serves readers.
+//! - A new replica does not complete `moved` while history is missing, so the old replicas keep the shard until then.
+//! - While history is missing, a cursor that needs it is rejected only temporarily ([`Resolved::awaits_history`](crate::replica::Resolved)).
+//!
+//! `logs/history/backfill.rs` reads and stores the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
-use crate::limits::TRANSFER_AGAIN_MS;
+use crate::limits::{HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
@@ -26,6 +35,8 @@ use crate::unstable::{History, HistoryPage, HistoryRequest, HistoryRun, Message}
 #[derive(Debug, Default)]
 pub(crate) struct HistoryCopies {
     finished: BTreeSet<ShardId>,
+    /// The unfinished shards whose horizons have arrived.
+    with_horizons: BTreeSet<ShardId>,
     /// The replicas that have no older entries of a shard.
     exhausted: BTreeMap<ShardId, BTreeSet<NodeId>>,
     requests: BTreeMap<ShardId, OpenRequest>,
@@ -35,6 +46,8 @@ pub(crate) struct HistoryCopies {
 struct OpenRequest {
     peer: NodeId,
     round: u64,
+    /// Whether the request is for entries, or only for the horizons.
+    wants_entries: bool,
     retry_at: Duration,
 }
 
@@ -42,6 +55,7 @@ impl HistoryCopies {
     /// Discards the progress for a shard whose history was deleted or replaced.
     pub(crate) fn reset(&mut self, shard: ShardId) {
         self.finished.remove(&shard);
+        self.with_horizons.remove(&shard);
         self.exhausted.remove(&shard);
         self.requests.remove(&shard);
     }
@@ -73,24 +87,44 @@ impl Replica {
         self.is_arriving(shard) && !self.membership.moving.history.finished.contains(&shard)
     }
 
-    fn lacks_history(&self, shard: ShardId) -> bool {
+    /// Whether this node has yet to copy some of a shard's history.
+    pub(crate) fn lacks_history(&self, shard: ShardId) -> bool {
         self.keeps_history()
             && self.writes_format_3()
             && self.may_extend_history(shard)
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
 
-    /// The shards for which this node has fetched everything that the current stage requires, except for the history.
+    fn lacks_horizons(&self, shard: ShardId) -> bool {
+        let copies = &self.membership.moving.history;
+        self.lacks_history(shard) && !copies.with_horizons.contains(&shard)
+    }
+
+    /// Whether the current stage copies the entries of the history, and not only its horizons.
+    fn stage_copies_entries(&self) -> bool {
+        self.stage() == Some(Stage::Moved) || !self.writes_format_5()
+    }
+
+    /// Whether this node lacks a part of a shard's history that the current stage requires.
+    fn stage_needs_history(&self, shard: ShardId) -> bool {
+        if self.stage_copies_entries() && !self.rules.broken(Mutant::MoveEndsWithoutHistory) {
+            return self.lacks_history(shard);
+        }
+        self.lacks_horizons(shard) && !self.rules.broken(Mutant::ServedWithoutHorizons)
+    }
+
+    /// The shards for which this node has fetched everything that the current stage requires, except for its part of the history.
     pub(crate) fn shards_awaiting_history(&self) -> impl Iterator<Item = ShardId> + '_ {
         // The node's status calls this, so a shard that is not moving must be cheap to skip.
         let shards = self.shards.iter();
         let shards = shards.filter_map(|(id, held)| held.placement.stage().map(|_| *id));
         let fetches = &self.membership.transfers.fetches;
-        shards.filter(move |it| self.lacks_history(*it) && !fetches.lacks(*it))
+        shards.filter(move |it| self.stage_needs_history(*it) && !fetches.lacks(*it))
     }
 
     /// Repeats overdue requests and starts on further shards, once this node has the rows of all shards.
     pub(crate) fn advance_history_copies(&mut self, turn: &mut Turn<'_>) {
+        self.finish_expired_histories(turn);
         if self.awaits_rows() && !self.rules.broken(Mutant::HistoryCopiedBeforeRows) {
             return;
         }
@@ -99,10 +133,27 @@ impl Replica {
         let waiting = self
             .shards_awaiting_history()
             .filter(|it| !requests.contains_key(it));
-        let waiting = self.select_transfers(requests.keys(), waiting);
+        let most = match self.stage_copies_entries() {
+            true => self
+                .batches
+                .transferred_shards
+                .div_ceil(HISTORY_PAGE_FACTOR),
+            false => self.batches.transferred_shards,
+        };
+        let waiting = self.select_transfers(most, requests.keys(), waiting);
         let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).collect();
         for shard in due {
             self.request_history(turn, shard);
+        }
+    }
+
+    /// Finishes the shards whose missing entries have expired. The store may not delete any entries of an unfinished shard, so a stalled
+    /// rebalancing would otherwise fill the disk.
+    fn finish_expired_histories(&mut self, turn: &Turn<'_>) {
+        let unfinished = self.membership.moving.history.with_horizons.iter().copied();
+        let expired = unfinished.filter(|it| self.missing_history(turn.now, *it).is_empty());
+        for shard in expired.collect::<Vec<_>>() {
+            self.membership.moving.history.finish(shard);
         }
     }
 
@@ -120,7 +171,7 @@ impl Replica {
         };
         // In a region that is new to the shard, one replica copies the history from another region, as it does the rows. The region's other
         // replicas copy from that replica.
-        if let Some(first) = self.first_to_copy(shard).filter(is_source) {
+        if let Some(first) = self.first_in_region(shard).filter(is_source) {
             return vec![first];
         }
         let holders = held.holders().nodes();
@@ -141,24 +192,30 @@ impl Replica {
             Some((peer.round_trip(), node))
         };
         let nearest = sources.into_iter().filter_map(rank).min();
-        let is_throttled = self.membership.transfers.exceeds_rate(now);
+        let wants_entries = self.stage_copies_entries();
+        let is_throttled = wants_entries && self.membership.transfers.exceeds_rate(now);
         let Some((_, peer)) = nearest.filter(|_| !is_throttled) else {
             return;
         };
         // Keep the request ID (`round`) when repeating a request to the same peer. On a slow link, the reply to the previous request may
-        // still arrive.
-        let round = match previous.filter(|it| it.peer == peer) {
+        // still arrive. A late reply with only the horizons must not count, because it would look like the end of the peer's history.
+        let round = match previous.filter(|it| it.peer == peer && it.wants_entries == wants_entries)
+        {
             Some(previous) => previous.round,
             None => self.fresh_round(),
         };
         let request = HistoryRequest {
             round,
             since: self.history_cutoff(turn.now, shard),
-            logs: self.missing_history(turn.now, shard),
+            logs: match wants_entries {
+                true => self.missing_history(turn.now, shard),
+                false => Vec::new(),
+            },
         };
         let open = OpenRequest {
             peer,
             round,
+            wants_entries,
             retry_at: now + Duration::from_millis(TRANSFER_AGAIN_MS),
         };
         self.membership.moving.history.requests.insert(shard, open);
@@ -177,33 +234,34 @@ impl Replica {
         page: HistoryPage,
     ) {
         let copies = &mut self.membership.moving.history;
-        let open = copies.requests.get(&shard).map(|it| (it.peer, it.round));
-        if open != Some((from, page.round)) {
+        let open = copies.requests.get(&shard);
+        let open = open.filter(|it| it.peer == from && it.round == page.round);
+        let Some(wants_entries) = open.map(|it| it.wants_entries) else {
             return;
-        }
+        };
         copies.requests.remove(&shard);
-        if page.runs.is_empty() {
+        copies.with_horizons.insert(shard);
+        if wants_entries && page.runs.is_empty() {
             copies.exhausted.entry(shard).or_default().insert(from);
         }
-        let under_way = self.moves().under_way.as_ref();
-        let limited = under_way.filter(|it| it.stage == Stage::Learning);
-        if let Some(rate) = limited.map(|it| it.max_rate) {
+        if let Some(rate) = self.moves().under_way.as_ref().map(|it| it.max_rate) {
             let bytes = page.runs.iter().map(HistoryRun::bytes).sum();
             self.membership.note_copied(turn.now.monotonic, bytes, rate);
         }
         let (cluster, of_shard) = page.horizons;
         self.inherit_horizons(turn, shard, cluster, of_shard);
         self.extend_history(turn, shard, page.runs);
-        match self.missing_history(turn.now, shard).is_empty() {
-            true => self.membership.moving.history.finish(shard),
-            false => self.request_history(turn, shard),
+        if self.missing_history(turn.now, shard).is_empty() {
+            self.membership.moving.history.finish(shard);
+        } else if wants_entries {
+            self.request_history(turn, shard);
         }
     }
 }
 
 /// The old replica's side.
 impl Replica {
-    /// Replies with a page, unless this node's own history may be incomplete for now. The requester then repeats the request.
+    /// Replies with a page, unless this node is still copying the requested part of the history. The requester then repeats the request.
     pub(crate) fn on_history_request(
         &mut self,
         turn: &mut Turn<'_>,
@@ -211,10 +269,13 @@ impl Replica {
         shard: ShardId,
         request: &HistoryRequest,
     ) {
+        let is_incomplete = match request.logs.is_empty() {
+            true => self.lacks_horizons(shard),
+            false => self.lacks_history(shard),
+        };
         let held = self.shards.get(&shard);
-        let may_reply = held.is_some_and(|it| it.holders().contains(from))
-            && self.votes()
-            && !self.lacks_history(shard);
+        let may_reply =
+            held.is_some_and(|it| it.holders().contains(from)) && self.votes() && !is_incomplete;
         if !may_reply {
             return;
         }

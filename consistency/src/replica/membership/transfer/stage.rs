@@ -5,7 +5,7 @@
 //! - In `joint`, every voter of the new replica set, including those that stay, also copies the accepted values of the other holders. A
 //!   holder responds only once it knows of this stage, and from then on it accepts no proposals from an earlier stage.
 //! - In `moved`, the new replica set copies the remaining entries. A leaving replica responds only after it has written
-//!   its last entry.
+//!   its last entry. A new replica then copies the change history (`history.rs`).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -120,10 +120,10 @@ impl Replica {
 
     /// For a shard that is new to this region, the replica that copies it from another region. The region's other replicas then copy from
     /// that replica.
-    pub(super) fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
+    pub(super) fn first_in_region(&self, shard: ShardId) -> Option<NodeId> {
         let placement = &self.shards.get(&shard)?.placement;
         let sets = placement.sets_near(self.me.node)?;
-        let is_first_copy = placement.stage() == Some(Stage::Learning)
+        let is_first_copy = placement.stage().is_some()
             && sets.old.is_none()
             && !self.rules.broken(Mutant::EachLearnerCopies);
         let nodes = &sets.new.as_ref().filter(|_| is_first_copy)?.nodes;
@@ -132,22 +132,28 @@ impl Replica {
             .copied()
     }
 
-    /// Selects the `waiting` shards to request now, given the shards that have an `open` request.
+    /// Like [`Replica::first_in_region`], but only in the stage that copies the rows.
+    pub(super) fn first_to_copy(&self, shard: ShardId) -> Option<NodeId> {
+        let is_learning = self.stage() == Some(Stage::Learning);
+        self.first_in_region(shard).filter(|_| is_learning)
+    }
+
+    /// Selects the `waiting` shards to request now, so that at `most` this many have an `open` request.
     ///
     /// A new replica responds only when its own copy of the shard is complete. If requests to such replicas have used up the limit on open
     /// requests, requests to old replicas may exceed that limit. Otherwise the replicas of a new region would wait for each other forever.
     pub(super) fn select_transfers<'a>(
         &self,
+        most: usize,
         open: impl ExactSizeIterator<Item = &'a ShardId>,
         waiting: impl Iterator<Item = ShardId>,
     ) -> Vec<ShardId> {
-        let most = self.batches.transferred_shards;
         let room = most.saturating_sub(open.len());
         if room > 0 || self.is_lost() || self.rules.broken(Mutant::NewReplicasBlockEachOther) {
             return waiting.take(room).collect();
         }
         let is_direct = |shard: &ShardId| {
-            self.first_to_copy(*shard)
+            self.first_in_region(*shard)
                 .is_none_or(|it| it == self.me.node)
         };
         let room = most.saturating_sub(open.copied().filter(is_direct).count());

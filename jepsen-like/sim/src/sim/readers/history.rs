@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCKS_APART_MAX_MS, HISTORY_BYTES, HISTORY_LEAST_MS,
@@ -54,6 +55,13 @@ fn guaranteed(node: &Node) -> Duration {
         true => age.min(Duration::from_millis(HISTORY_LEAST_MS)),
         false => age,
     }
+}
+
+/// Whether a node lets its readers retry instead of rejecting their cursors. It may do so only while the old replicas still have the history.
+pub(super) fn awaits_history(node: &Node, resolved: &Resolved) -> bool {
+    let configuration = node.replica.as_ref().and_then(|it| it.configuration());
+    let under_way = configuration.and_then(|it| it.moves.under_way.as_ref());
+    resolved.awaits_history() && under_way.is_some_and(|it| it.stage == Stage::Moved)
 }
 
 impl HistoryBound {
@@ -163,6 +171,9 @@ impl HistoryBound {
 
     /// Reads from the oldest cursor that a node must accept. Returns the violation, if any.
     pub(super) fn probe(&self, node: &Node, resolved: &Resolved, now_us: u64) -> Option<String> {
+        if awaits_history(node, resolved) {
+            return None;
+        }
         let allowed = self.allowed(node, resolved.keyspace, now_us);
         let cursor = Cursor::at(resolved, Hlc(allowed.0.checked_add(1)?));
         let all = Filter::all(resolved);

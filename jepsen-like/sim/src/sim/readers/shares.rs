@@ -12,6 +12,7 @@ use hansa_consistency::session::Context;
 use hansa_consistency::unstable::ChangeLevel;
 
 use super::feeds::Feeds;
+use super::history::awaits_history;
 use super::{Surroundings, store};
 use crate::sim::node::Node;
 
@@ -77,6 +78,11 @@ impl<'a> Shares<'a> {
     pub(super) fn horizon_after(&self, cursor: &Cursor) -> Option<(&'a Node, Hlc)> {
         let mut shares = self.0.iter();
         shares.find_map(|it| Some((it.0, cursor.predates_store(&it.1)?)))
+    }
+
+    /// Whether any of the nodes is still copying the change history.
+    pub(super) fn await_history(&self) -> bool {
+        self.0.iter().any(|it| awaits_history(it.0, &it.1))
     }
 
     pub(super) fn cover(&self, cursor: &Cursor) -> bool {

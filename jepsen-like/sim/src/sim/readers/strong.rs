@@ -102,7 +102,9 @@ impl StrongReader {
         let page = feeds.read(node, &resolved, ChangeLevel::Strong, cursor, room);
         self.has_gap = match &page {
             Ok(page) => !page.lost.is_empty(),
-            Err(error) => matches!(error, ChangesError::TooOld { .. }),
+            Err(error) => {
+                matches!(error, ChangesError::TooOld { .. }) && !resolved.awaits_history()
+            }
         };
         let page = page.ok()?;
         if page.again {

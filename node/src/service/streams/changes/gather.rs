@@ -99,7 +99,17 @@ fn not_here(why: &str) -> Failure {
 
 /// Whether a node has failed because it does not have the requested changes, for example after it has lost its disk.
 fn is_missing_history(failure: &Failure) -> bool {
-    failure.is_cursor_too_old() || failure.has_reason(Reason::AwaitingReadmission)
+    failure.is_cursor_too_old()
+        || failure.is_history_arriving()
+        || failure.has_reason(Reason::AwaitingReadmission)
+}
+
+/// The error to report after two nodes have failed. The error of a node that is down must not hide that the cursor is too old. That
+/// error is permanent, so it must in turn not hide that another node is about to receive the history.
+fn decisive(earlier: Failure, later: Failure) -> Failure {
+    let is_kept = earlier.is_history_arriving()
+        || (earlier.is_cursor_too_old() && !later.is_history_arriving());
+    if is_kept { earlier } else { later }
 }
 
 impl Edge {
@@ -173,11 +183,7 @@ impl Edge {
                     lacks_history |= node == self.node && is_missing_history(&failure);
                     may_be_handover |= failure.has_reason(Reason::NotHere)
                         && (is_rebalancing || self.names().under_way().is_some());
-                    // Once a node has reported that the cursor is too old, keep that error. Otherwise the later error of a node that is
-                    // down would hide it.
-                    if !last.is_cursor_too_old() {
-                        last = failure;
-                    }
+                    last = decisive(last, failure);
                 }
             }
         }
@@ -508,5 +514,32 @@ impl Gathering<'_> {
         };
         let served = self.edge.fetch_share(node, share, requested_stage).await;
         served.map_err(|it| (Some(node), it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arriving_history_at_another_node_outranks_a_cursor_that_is_too_old() {
+        let arriving = Failure::history_arriving();
+        let arriving = Failure::of_neighbour(v1::Error {
+            reason: arriving.reason.to_owned(),
+            message: arriving.message,
+            ..v1::Error::default()
+        });
+        assert!(super::super::is_specific_to_node(&arriving) && is_missing_history(&arriving));
+        let ranked = [
+            not_here("down"),
+            Failure::cursor_too_old(1, Duration::ZERO),
+            arriving,
+        ];
+        for (index, higher) in ranked.iter().enumerate() {
+            for lower in &ranked[..index] {
+                assert_eq!(decisive(lower.clone(), higher.clone()), *higher);
+                assert_eq!(decisive(higher.clone(), lower.clone()), *higher);
+            }
+        }
     }
 }
