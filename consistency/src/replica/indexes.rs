@@ -200,6 +200,34 @@ impl Replica {
             Some(record) => turn.store(Family::Data, row.as_bytes().clone(), record),
             None => turn.delete(Family::Data, row.as_bytes().clone()),
         }
+        self.follow_stored_row(turn, row, before, record);
+    }
+
+    /// Like [`Replica::store_row`], for a record whose encoding the caller already has.
+    pub(crate) fn store_encoded_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        before: IndexedValue,
+        record: &Record,
+        encoded: Bytes,
+    ) {
+        debug_assert!(
+            Record::from_record(&encoded).as_ref() == Ok(record),
+            "the encoding must belong to the record"
+        );
+        turn.put(Family::Data, row.as_bytes().clone(), encoded);
+        self.follow_stored_row(turn, row, before, Some(record));
+    }
+
+    /// Updates the data that is derived from a row, which has just been written or deleted.
+    fn follow_stored_row(
+        &mut self,
+        turn: &mut Turn<'_>,
+        row: &Row,
+        before: IndexedValue,
+        record: Option<&Record>,
+    ) {
         if record.is_some() {
             self.split_runs(row.as_bytes(), record);
         }

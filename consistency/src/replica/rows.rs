@@ -5,7 +5,10 @@
 //! (`maintenance/tombstones.rs`). A replica's `retired` watermark is the time up to which it has retired tombstones,
 //! and `gone` is the time up to which it has removed them.
 
+use bytes::Bytes;
+
 use crate::clock::Hlc;
+use crate::codec::shared_copy;
 use crate::conflict::Conflict;
 use crate::key::{Row, ShardId};
 use crate::layout;
@@ -48,19 +51,23 @@ impl Replica {
     ) -> Result<bool, Damaged> {
         let before = self.record(turn, row);
         let before = before.inspect_err(|_| self.indexes.rewind_to(turn, row, self.rules))?;
-        Ok(self.join_to(turn, row, before, theirs, retired))
+        Ok(self.join_to(turn, row, before, theirs, None, retired))
     }
 
-    /// Like [`Replica::join_row`], for a local row that the caller has already read.
+    /// Like [`Replica::join_row`], for a local row that the caller has already read. `encoded` is the stored form of `theirs`, if the
+    /// caller has it.
     pub(crate) fn join_to(
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
         before: Option<Record>,
         mut theirs: Record,
+        encoded: Option<&Bytes>,
         retired: Hlc,
     ) -> bool {
-        theirs.chosen = self.own_ballot(row.shard(), theirs.chosen);
+        let own_ballot = self.own_ballot(row.shard(), theirs.chosen);
+        let unchanged = encoded.filter(|_| before.is_none() && own_ballot == theirs.chosen);
+        theirs.chosen = own_ballot;
         let joined = match before.clone() {
             // Keep the local row: it was written after the sender's watermark, so it wins over the sender's retired tombstone.
             Some(mine) if theirs.retired && mine.touched.newest() > retired => mine,
@@ -92,7 +99,11 @@ impl Replica {
             let indexed = self.indexes.value_of(row, before.as_ref());
             #[cfg(feature = "mutants")]
             let indexed = self.mutate_copied_value(indexed, row, &joined);
-            self.store_row(turn, row, indexed, Some(&joined));
+            match unchanged {
+                // Copy the bytes, because a cached slice would keep its whole page in memory.
+                Some(it) => self.store_encoded_row(turn, row, indexed, &joined, shared_copy(it)),
+                None => self.store_row(turn, row, indexed, Some(&joined)),
+            }
             self.note_replaced_row(turn, row, joined.chosen);
         }
         self.note_copied_row(turn, row, &joined);

@@ -144,8 +144,10 @@ impl Replica {
             }
             Message::Snapshot(page) => {
                 self.prefetch_received_rows(page, reads);
-                for (row, _) in &page.rows {
-                    self.prefetch_regional_vote(row, reads);
+                if self.is_regional(page.shard) {
+                    for (row, _) in &page.rows {
+                        self.prefetch_register(row, reads);
+                    }
                 }
                 // The last page commits this node's entries that the sender has applied.
                 if let Some(held) = self.shards.get(&page.shard).filter(|_| !page.more) {
@@ -392,11 +394,14 @@ impl Replica {
         let Some(range) = shard_range(Family::Data, shard, after, usize::MAX, bytes) else {
             return;
         };
-        let (mut last, mut is_split) = (Bytes::new(), false);
+        let (mut before_last, mut last) = (Vec::new(), Vec::new());
         let prefetched = reads.scan(range, &mut |key, _| {
-            is_split = partition_prefix(&last) == partition_prefix(key);
-            last = key.clone();
+            std::mem::swap(&mut before_last, &mut last);
+            last.clear();
+            last.extend_from_slice(key);
         });
+        let is_split =
+            !last.is_empty() && partition_prefix(&before_last) == partition_prefix(&last);
         if let Prefetched::Until(next) = prefetched
             && is_split
             && let Some(end) = partition_prefix(&last).and_then(prefix_end)

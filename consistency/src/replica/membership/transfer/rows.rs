@@ -274,8 +274,8 @@ impl Replica {
     fn join_page(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> bool {
         // A new replica has none of these rows. One range scan then replaces a lookup for each row.
         let is_new = holds_none(turn, page);
-        for (row, record) in &page.rows {
-            let Ok(record) = Record::from_record(record) else {
+        for (row, encoded) in &page.rows {
+            let Ok(record) = Record::from_record(encoded) else {
                 return false;
             };
             if self.may_be_forgotten(row, &record, page.retired) {
@@ -286,7 +286,7 @@ impl Replica {
             let is_unchecked =
                 has_unchecked_value(&record) && (!is_new || record.chosen == Ballot::ZERO);
             let changed = match is_new {
-                true => Ok(self.join_to(turn, row, None, record, page.retired)),
+                true => Ok(self.join_to(turn, row, None, record, Some(encoded), page.retired)),
                 false => self.join_row(turn, row, record, page.retired),
             };
             match changed {
