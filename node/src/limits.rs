@@ -320,6 +320,12 @@ pub const OUTBOX_MESSAGES_MAX: usize = 4096;
 /// The approximate bytes that may wait for one peer's link. Further messages are dropped and counted.
 pub const OUTBOX_BYTES_MAX: usize = 32 << 20;
 
+/// The bytes at the start of a page of rows that show whether compressing the page is worthwhile. They cover several typical rows.
+pub(crate) const PACKED_ROWS_SAMPLE_BYTES: usize = 16 << 10;
+
+/// The most bytes that packing adds to a page of rows. A page that is closer than this to [`MESSAGE_BYTES_MAX`] is not packed.
+pub(crate) const PACKED_ROWS_FRAMING_BYTES: usize = 64;
+
 /// The HTTP/2 window of one stream, in bytes. It saturates a WAN link of 250 ms and 100 Mbit/s.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 

@@ -15,11 +15,13 @@
 //! 2. `peers/outbox.rs`: the queue for one peer.
 //! 3. `peers/link.rs`: the sending end of a link.
 //! 4. `peers/inbound.rs`: the receiving end of a link.
-//! 5. `peers/trips.rs`: periodic reports of round-trip times.
+//! 5. `peers/packed_rows.rs`: the form in which pages of rows are sent.
+//! 6. `peers/trips.rs`: periodic reports of round-trip times.
 
 pub(crate) mod inbound;
 mod link;
 mod outbox;
+mod packed_rows;
 mod request_ids;
 mod trips;
 

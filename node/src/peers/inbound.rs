@@ -28,6 +28,7 @@ use hansa_proto::v1::{PeerFrame, PeerHello};
 use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::packed_rows::unpack_rows;
 use crate::access::{Credentials, Who, credentials_of};
 use crate::failure::{garbled_peer, refused_peer};
 use crate::format;
@@ -331,7 +332,17 @@ impl Inbound {
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
             }
+            let mut packed_bytes = None;
             let (body, difference) = match frame.body {
+                Some(Body::PackedRows(packed)) => {
+                    packed_bytes = Some(packed.encoded_len());
+                    match unpack_rows(packed) {
+                        Ok(envelope) => (Some(Body::Envelope(envelope)), None),
+                        Err(error) => {
+                            return Some(self.closed_with(garbled_peer(error.to_string())));
+                        }
+                    }
+                }
                 Some(Body::EnvelopeWithRequestIds(it)) => {
                     let envelope = it.envelope.unwrap_or_default();
                     (Some(Body::Envelope(envelope)), Some(it.difference))
@@ -340,14 +351,8 @@ impl Inbound {
             };
             match body {
                 Some(Body::Envelope(envelope)) => {
-                    if let Err(status) = self.receive(envelope, difference).await {
-                        let peer = names.node_name(self.peer);
-                        tracing::warn!(
-                            peer,
-                            why = status.message(),
-                            "closed a connection from a peer"
-                        );
-                        return Some(status);
+                    if let Err(status) = self.receive(envelope, difference, packed_bytes).await {
+                        return Some(self.closed_with(status));
                     }
                 }
                 Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
@@ -362,10 +367,27 @@ impl Inbound {
                     self.edge.heard().said(self.peer, known);
                 }
                 // Ignore other frames, which may come from a newer version.
-                Some(Body::Hello(_) | Body::Closing(_) | Body::EnvelopeWithRequestIds(_))
+                Some(
+                    Body::Hello(_)
+                    | Body::Closing(_)
+                    | Body::EnvelopeWithRequestIds(_)
+                    | Body::PackedRows(_),
+                )
                 | None => {}
             }
         }
+    }
+
+    /// Logs the error with which the link ends, and returns it.
+    fn closed_with(&self, status: Status) -> Status {
+        let names = self.edge.names();
+        let peer = names.node_name(self.peer);
+        tracing::warn!(
+            peer,
+            why = status.message(),
+            "closed a connection from a peer"
+        );
+        status
     }
 
     fn both_take_part(&self) -> bool {
@@ -374,11 +396,12 @@ impl Inbound {
     }
 
     /// Passes a message to the driver. If the sender took the table of request IDs out of the message, `difference` holds that table,
-    /// encoded as a difference from an earlier table (`request_ids.rs`).
+    /// encoded as a difference from an earlier table (`request_ids.rs`). If its rows were packed, `packed_bytes` is its size on the wire.
     async fn receive(
         &mut self,
         envelope: v1::Envelope,
         difference: Option<Bytes>,
+        packed_bytes: Option<usize>,
     ) -> Result<(), Status> {
         let bytes = envelope.encoded_len() + difference.as_ref().map_or(0, Bytes::len);
         let mut envelope =
@@ -392,7 +415,8 @@ impl Inbound {
             let restored = self.request_ids.attach(&mut envelope.message, &difference);
             restored.map_err(|error| garbled_peer(error.to_string()))?;
         }
-        self.traffic.count(envelope.message.name(), bytes);
+        self.traffic
+            .count(envelope.message.name(), packed_bytes.unwrap_or(bytes));
         if self
             .edge
             .border()

@@ -18,6 +18,7 @@ use tonic::{Status, Streaming};
 
 use super::inbound::{HelloError, check_hello, has_left};
 use super::outbox::{Outbox, Parcel};
+use super::packed_rows::pack_rows;
 use super::request_ids::encode_request_ids;
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
@@ -295,15 +296,19 @@ impl Link {
         let outbox = Arc::clone(&self.outbox);
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
         let peers = self.names.get().members().count().saturating_sub(1);
-        let state = (Some(hello), outbox, traffic, RequestIdEncoder::new(peers));
+        let (encoder, greeting) = (RequestIdEncoder::new(peers), Arc::clone(&self.greeting));
+        let state = (Some(hello), outbox, traffic, encoder, greeting);
         stream::unfold(state, move |state| async move {
-            let (hello, outbox, mut traffic, mut encoder) = state;
+            let (hello, outbox, mut traffic, mut encoder, greeting) = state;
             if let Some(hello) = hello {
-                return Some((hello, (None, outbox, traffic, encoder)));
+                return Some((hello, (None, outbox, traffic, encoder, greeting)));
             }
-            let parcel = encode_request_ids(&mut encoder, outbox.next(number).await?);
+            let mut parcel = encode_request_ids(&mut encoder, outbox.next(number).await?);
+            if greeting.writes_format_5() {
+                parcel = pack_rows(parcel);
+            }
             traffic.count(parcel.kind, parcel.bytes);
-            Some((parcel.frame, (None, outbox, traffic, encoder)))
+            Some((parcel.frame, (None, outbox, traffic, encoder, greeting)))
         })
     }
 }
