@@ -540,6 +540,11 @@ impl DriverHandle {
         self.mailbox.received(envelope, bytes).await;
     }
 
+    /// Like [`Self::deliver`], for several messages whose total encoded size is `bytes`.
+    pub(crate) async fn deliver_all(&self, envelopes: Vec<Envelope>, bytes: usize) {
+        self.mailbox.received_all(envelopes, bytes).await;
+    }
+
     /// Reports that a connection to a peer was established.
     pub fn link_up(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkUp(node)));

@@ -53,7 +53,7 @@ use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
 use crate::service::Edge;
 use crate::settings::{Derived, LiveNames, Names, TopologySettings};
-use crate::wire::encode_envelope;
+use crate::wire::{Packable, encode_envelope};
 
 /// How long links stay open after a rolled-back rebalancing has removed a node, so that the writes which that node forwarded still get
 /// their replies. It equals the SDK's default deadline.
@@ -151,6 +151,19 @@ impl PeerSender for Outboxes {
         let Some(crossings) = border.pass(to, &envelope.message) else {
             return dropped(0);
         };
+        let count_crossings = |bytes: usize| {
+            for crossing in &crossings {
+                crossing.sent_bytes.inc_by(bytes as u64);
+            }
+        };
+        if self.greeting.get().is_some_and(|it| it.writes_format_5())
+            && let Some(message) = Packable::of(&envelope)
+        {
+            return match outbox.push_packed(&message) {
+                Some(bytes) => count_crossings(bytes),
+                None => dropped(message.entry_bytes()),
+            };
+        }
         let ids = match self.greeting.get().is_some_and(|it| it.writes_format_3()) {
             true => DetachedRequestIds::detach(&mut envelope.message),
             false => None,
@@ -170,6 +183,7 @@ impl PeerSender for Outboxes {
         let parcel = Parcel {
             frame,
             kind,
+            further_kinds: Vec::new(),
             bytes: bytes + id_bytes,
             request_ids: ids.map(|ids| QueuedRequestIds {
                 ids,
@@ -179,9 +193,7 @@ impl PeerSender for Outboxes {
         if !outbox.push(parcel) {
             return dropped(bytes);
         }
-        for crossing in crossings {
-            crossing.sent_bytes.inc_by(bytes as u64);
-        }
+        count_crossings(bytes);
     }
 }
 

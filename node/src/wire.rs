@@ -13,6 +13,7 @@
 //! # Peer messages
 //!
 //! - `wire/envelope.rs`: the entry point for all messages of the core.
+//! - `wire/packed.rs`: the small messages of log replication, which share frames.
 //! - `wire/forward.rs`: forwarded client requests and their outcomes.
 //! - `wire/heartbeat.rs`: heartbeats.
 //! - `wire/snapshot.rs`: shard transfers.
@@ -26,6 +27,7 @@ mod envelope;
 mod forward;
 mod handover;
 mod heartbeat;
+mod packed;
 pub(crate) mod request_ids;
 mod snapshot;
 mod wanted;
@@ -48,6 +50,7 @@ use hansa_proto::v1;
 
 pub(crate) use self::changes::{ServedPage, kind_to_wire};
 pub(crate) use self::envelope::{decode_envelope, encode_envelope};
+pub(crate) use self::packed::{Packable, unpack};
 use self::request_ids::told;
 pub(crate) use self::wanted::Wish;
 use self::wanted::wanted;

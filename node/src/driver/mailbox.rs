@@ -388,6 +388,30 @@ impl Mailbox {
         }
     }
 
+    /// Like [`Mailbox::received`], for several messages whose total size is `bytes`. Each occupies an equal part of the capacity.
+    pub(super) async fn received_all(&self, envelopes: Vec<Envelope>, bytes: usize) {
+        let count = envelopes.len().max(1);
+        let each =
+            (bytes.div_ceil(count) + MAILBOX_EVENT_BYTES).min(self.room_max as usize / count);
+        let Ok(permit) = self
+            .room
+            .acquire_many((each * envelopes.len()) as u32)
+            .await
+        else {
+            return;
+        };
+        permit.forget();
+        let mut inner = self.lock();
+        if !inner.closed {
+            let room = each as u32;
+            let mail = envelopes.into_iter();
+            inner
+                .mail
+                .extend(mail.map(|envelope| Mail::Received { envelope, room }));
+            self.wake(inner);
+        }
+    }
+
     /// Queues mail that does not count against a limit.
     pub(super) fn put(&self, mail: Mail) {
         let mut inner = self.lock();
@@ -704,6 +728,28 @@ mod tests {
         assert_eq!(refused, Err(MailboxError::Full));
         mailbox.refund(Caller::NODE, &put(half));
         ask(&mailbox, Caller::NODE, 2, half).unwrap();
+    }
+
+    #[tokio::test]
+    async fn peer_messages_that_arrive_together_keep_their_order_and_free_all_of_their_capacity() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let numbered = |from: u16| Envelope::new(ClusterId(1), NodeId(from), Message::StartAsk);
+        // The last frame exceeds the total capacity.
+        for count in [0_u16, 3, 100] {
+            let sent: Vec<Envelope> = (0..count).map(numbered).collect();
+            mailbox.received_all(sent.clone(), 1000).await;
+            assert_eq!(mailbox.room.available_permits() < ROOM, count > 0);
+            let (mut taken, mut received) = (VecDeque::new(), Vec::new());
+            mailbox.take(&mut taken, 1000, Some(Duration::ZERO));
+            for mail in taken {
+                if let Mail::Received { envelope, room } = mail {
+                    mailbox.free_room(room as usize);
+                    received.push(envelope);
+                }
+            }
+            assert_eq!(received, sent);
+            assert_eq!(mailbox.room.available_permits(), ROOM);
+        }
     }
 
     #[tokio::test]

@@ -2,7 +2,7 @@
 //!
 //! A *link* is a gRPC stream that carries messages in one direction. A peer that connects sends a handshake frame, its *hello*. If the
 //! peer belongs to this cluster, the node replies with its own hello, and from then on the peer sends messages. The node passes them to
-//! the driver one at a time. While the driver is overloaded, the node stops reading the stream, and flow control slows the peer down. A
+//! the driver one frame at a time. While the driver is overloaded, the node stops reading the stream, and flow control slows the peer down. A
 //! node that shuts down sends `closing`, and reads until the peer ends the stream.
 //!
 //! A node takes its topology from its own *topology file* until it learns the cluster's *configuration*, the versioned topology on which
@@ -19,6 +19,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::message::RequestIdDecoder;
+use hansa_consistency::unstable::Envelope;
 use hansa_consistency::unstable::index::IndexId;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
@@ -39,7 +40,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::service::admin::ReportParts;
 use crate::settings::{Names, Protections};
-use crate::wire::decode_envelope;
+use crate::wire::{decode_envelope, unpack};
 
 /// Why a peer's handshake was rejected. The error is reported on both nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -332,30 +333,18 @@ impl Inbound {
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
             }
-            let mut packed_bytes = None;
-            let (body, difference) = match frame.body {
-                Some(Body::PackedRows(packed)) => {
-                    packed_bytes = Some(packed.encoded_len());
-                    match unpack_rows(packed) {
-                        Ok(envelope) => (Some(Body::Envelope(envelope)), None),
-                        Err(error) => {
-                            return Some(self.closed_with(garbled_peer(error.to_string())));
-                        }
-                    }
-                }
+            let received = match frame.body {
+                Some(Body::Packed(frame)) => self.receive_packed(frame).await,
+                Some(Body::Envelope(envelope)) => self.receive(envelope, None, None).await,
+                Some(Body::PackedRows(rows)) => self.receive_rows(rows).await,
                 Some(Body::EnvelopeWithRequestIds(it)) => {
                     let envelope = it.envelope.unwrap_or_default();
-                    (Some(Body::Envelope(envelope)), Some(it.difference))
+                    self.receive(envelope, Some(it.difference), None).await
                 }
-                other => (other, None),
-            };
-            match body {
-                Some(Body::Envelope(envelope)) => {
-                    if let Err(status) = self.receive(envelope, difference, packed_bytes).await {
-                        return Some(self.closed_with(status));
-                    }
+                Some(Body::Trips(trips)) => {
+                    self.edge.trips().heard(self.peer, trips.trips);
+                    Ok(())
                 }
-                Some(Body::Trips(trips)) => self.edge.trips().heard(self.peer, trips.trips),
                 // One of the two nodes has left the cluster, so close the link. The peer reconnects, and learns of the removal from the
                 // handshake.
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
@@ -365,34 +354,60 @@ impl Inbound {
                     }
                     self.greeting.peer_writes(known.format_version);
                     self.edge.heard().said(self.peer, known);
+                    Ok(())
                 }
                 // Ignore other frames, which may come from a newer version.
-                Some(
-                    Body::Hello(_)
-                    | Body::Closing(_)
-                    | Body::EnvelopeWithRequestIds(_)
-                    | Body::PackedRows(_),
-                )
-                | None => {}
+                Some(Body::Hello(_) | Body::Closing(_)) | None => Ok(()),
+            };
+            if let Err(status) = received {
+                let peer = names.node_name(self.peer);
+                tracing::warn!(
+                    peer,
+                    why = status.message(),
+                    "closed a connection from a peer"
+                );
+                return Some(status);
             }
         }
-    }
-
-    /// Logs the error with which the link ends, and returns it.
-    fn closed_with(&self, status: Status) -> Status {
-        let names = self.edge.names();
-        let peer = names.node_name(self.peer);
-        tracing::warn!(
-            peer,
-            why = status.message(),
-            "closed a connection from a peer"
-        );
-        status
     }
 
     fn both_take_part(&self) -> bool {
         let names = self.edge.names();
         names.takes_part(self.peer) && names.takes_part(self.edge.node)
+    }
+
+    fn check_sender(&self, envelope: &Envelope) -> Result<(), Status> {
+        match envelope.from == self.peer {
+            true => Ok(()),
+            false => Err(garbled_peer(
+                "the message's sender is not the node that opened this connection",
+            )),
+        }
+    }
+
+    /// Passes the messages of a shared frame to the driver together.
+    async fn receive_packed(&mut self, frame: Bytes) -> Result<(), Status> {
+        let bytes = frame.len();
+        let mut envelopes = unpack(&frame).map_err(|error| garbled_peer(error.to_string()))?;
+        // The frame keeps the receive buffer alive, and the driver may make this task wait.
+        drop(frame);
+        let mut uncounted = bytes;
+        for envelope in &envelopes {
+            self.check_sender(envelope)?;
+            let kind = envelope.message.name();
+            self.traffic.count(kind, std::mem::take(&mut uncounted));
+        }
+        let border = self.edge.border();
+        envelopes.retain(|it| border.pass(self.peer, &it.message).is_some());
+        self.edge.driver.deliver_all(envelopes, bytes).await;
+        Ok(())
+    }
+
+    /// Passes a packed page of a shard's rows to the driver.
+    async fn receive_rows(&mut self, rows: v1::PeerPackedRows) -> Result<(), Status> {
+        let bytes = rows.encoded_len();
+        let envelope = unpack_rows(rows).map_err(|error| garbled_peer(error.to_string()))?;
+        self.receive(envelope, None, Some(bytes)).await
     }
 
     /// Passes a message to the driver. If the sender took the table of request IDs out of the message, `difference` holds that table,
@@ -406,11 +421,7 @@ impl Inbound {
         let bytes = envelope.encoded_len() + difference.as_ref().map_or(0, Bytes::len);
         let mut envelope =
             decode_envelope(envelope).map_err(|error| garbled_peer(error.to_string()))?;
-        if envelope.from != self.peer {
-            return Err(garbled_peer(
-                "the message's sender is not the node that opened this connection",
-            ));
-        }
+        self.check_sender(&envelope)?;
         if let Some(difference) = difference {
             let restored = self.request_ids.attach(&mut envelope.message, &difference);
             restored.map_err(|error| garbled_peer(error.to_string()))?;

@@ -308,6 +308,9 @@ impl Link {
                 parcel = pack_rows(parcel);
             }
             traffic.count(parcel.kind, parcel.bytes);
+            for kind in parcel.further_kinds {
+                traffic.count(kind, 0);
+            }
             Some((parcel.frame, (None, outbox, traffic, encoder, greeting)))
         })
     }

@@ -4,6 +4,7 @@
 //! The *core* is the crate that implements replication. A *receipt* is the part of a reply that reports how the request was served.
 
 mod every_field;
+mod packed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

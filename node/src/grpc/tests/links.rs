@@ -1,6 +1,8 @@
 //! Tests the service of the peer port, on which a node accepts *links*: the streams that carry messages from other nodes.
 
+use hansa_consistency::key::{KeyspaceId, ShardId};
 use hansa_consistency::unstable::Message;
+use hansa_consistency::version::Origin;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, peer_frame::Body};
 use tokio::sync::mpsc;
@@ -40,6 +42,44 @@ fn message(node: &Running, from: u16) -> Body {
         also: Vec::new(),
         message: Message::StartAsk,
     }))
+}
+
+/// A shared frame with one acknowledgement from each of these nodes.
+fn packed(node: &Running, senders: &[u16]) -> Body {
+    let mut bytes = Vec::new();
+    for from in senders {
+        let message = Message::Acknowledge {
+            shard: ShardId {
+                keyspace: KeyspaceId(0),
+                index: 0,
+            },
+            origin: Origin {
+                node: NodeId(0),
+                incarnation: 1,
+            },
+            seq: 0,
+            continuation: 0,
+        };
+        let envelope = Envelope::new(node.edge.names().cluster(), NodeId(*from), message);
+        let message = crate::wire::Packable::of(&envelope).unwrap();
+        message.pack(&mut bytes);
+    }
+    Body::Packed(bytes.into())
+}
+
+#[tokio::test]
+async fn link_counts_and_checks_each_message_of_a_shared_frame() {
+    let node = run(TOPOLOGY_EXAMPLE).await;
+    let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
+    let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
+    heard.message().await.unwrap().unwrap();
+    say.send(frame(packed(&node, &[1, 1]))).await.unwrap();
+    say.send(frame(packed(&node, &[1, 2]))).await.unwrap();
+    let status = heard.message().await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument);
+    let text = node.edge.metrics.encode().unwrap();
+    let counted = "direction=\"received\",kind=\"acknowledge\"} 3";
+    assert!(text.contains(counted), "{text}");
 }
 
 #[tokio::test]
