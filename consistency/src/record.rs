@@ -58,14 +58,41 @@ pub struct Entry {
     /// The changes, which are applied atomically.
     pub changes: Vec<Change>,
     /// Fields that older versions do not know, but preserve and forward. From stored format 4 on, the first field is the time at which the
-    /// changes took effect, if that was before they were logged. The tag of a transaction can follow.
+    /// changes took effect, if that was before they were logged. The tag of a transaction can follow. From stored format 5 on, the
+    /// maximum time is instead followed by the sessions of the further requests that share the entry.
     pub extension: Bytes,
 }
+
+/// The start of the extension of an entry that several requests share. As a time, it is never before the entry's timestamp.
+const SHARED: [u8; 8] = u64::MAX.to_be_bytes();
 
 impl Entry {
     /// The extension of an entry whose changes took effect at this earlier time.
     pub(crate) fn extension_for(took_effect: Hlc) -> Bytes {
         Bytes::copy_from_slice(&took_effect.0.to_be_bytes())
+    }
+
+    /// The extension of an entry that also has the puts of requests with these sessions. Their IDs are otherwise equal to `request`.
+    pub(crate) fn extension_for_sessions(sessions: &[u64]) -> Bytes {
+        let mut extension = Vec::with_capacity(SHARED.len() + size_of_val(sessions));
+        extension.extend_from_slice(&SHARED);
+        for session in sessions {
+            extension.extend_from_slice(&session.to_be_bytes());
+        }
+        extension.into()
+    }
+
+    /// The IDs of all requests that created the entry.
+    pub(crate) fn request_ids(&self) -> impl Iterator<Item = RequestId> + '_ {
+        let listed = self.extension.strip_prefix(&SHARED).unwrap_or_default();
+        let (sessions, _) = listed.as_chunks::<8>();
+        self.request.into_iter().flat_map(move |first| {
+            let further = sessions.iter().map(move |session| RequestId {
+                session: u64::from_be_bytes(*session),
+                ..first
+            });
+            std::iter::once(first).chain(further)
+        })
     }
 
     /// The time from which the changes count in a backup.
@@ -291,3 +318,30 @@ impl Encode for Record {
 
 #[cfg(test)]
 crate::codec::round_trip::round_trip_tests!(RequestId, Change, Entry, Record);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shared_entry_lists_its_requests_and_is_not_taken_for_a_transaction() {
+        let id = |session: u64| RequestId {
+            session,
+            seq: 2,
+            issued: Hlc(3),
+        };
+        // These bytes would also decode as the tag of a transaction.
+        let session = u64::from_be_bytes([1; 8]);
+        let entry = Entry {
+            hlc: Hlc(4),
+            deps: Context::new(),
+            request: Some(id(1)),
+            changes: Vec::new(),
+            extension: Entry::extension_for_sessions(&[session, 5]),
+        };
+        assert!(entry.request_ids().eq([id(1), id(session), id(5)]));
+        assert_eq!((entry.transaction(), entry.took_effect()), (None, Hlc(4)));
+        let extension = Entry::extension_for(Hlc(1));
+        assert!(Entry { extension, ..entry }.request_ids().eq([id(1)]));
+    }
+}

@@ -10,7 +10,7 @@
 //! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
 //! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
 //! | 4 | Loss marks in session tokens; log entries that stay in the journal; transactions; indexes; strong scans |
-//! | 5 | New encodings of intents, transaction steps and strong operations: combined transactions, `keep_ttl`, and recovery without a narrower keyspace; shared frames for log messages |
+//! | 5 | Log entries that the puts of a batch write share. New encodings of intents, transaction steps and strong operations: combined transactions, `keep_ttl`, and recovery without a narrower keyspace; shared frames for log messages |
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;

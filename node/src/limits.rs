@@ -60,6 +60,10 @@ pub const BATCH_READS_MAX: usize = 512;
 /// The total size of the keys, values and conditions in one `BatchWrite`, in bytes. It is about one group commit.
 pub(crate) const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 
+/// The total size of the keys and values of the puts of a batch write that share one log entry, in bytes. A larger entry would save little,
+/// and a page of a change stream cannot end within an entry.
+pub(crate) const SHARED_ENTRY_BYTES_MAX: usize = 64 << 10;
+
 /// The size of a batch write is measured in *units*: one for each item, or one for this many bytes if that gives more units.
 pub(crate) const BATCH_WRITE_UNIT_BYTES: usize = 4096;
 

@@ -424,6 +424,7 @@ impl Options {
             level: self.level,
             context: self.context.clone(),
             request_id: self.request_id,
+            item_sessions: Vec::new(),
             retry_of: self.retry_of,
             ack_regions: self.ack_regions,
             ttl: None,

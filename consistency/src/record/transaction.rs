@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Entry, RequestId};
+use super::{Entry, RequestId, SHARED};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::version::{Ballot, Origin, STAMP_BYTES, Stamp, Tag};
@@ -126,7 +126,8 @@ impl Entry {
     #[doc(hidden)]
     pub fn transaction(&self) -> Option<TransactionTag> {
         let at = size_of::<u64>();
-        let tag = (self.extension.len() > at).then(|| self.extension.slice(at..))?;
+        let is_tagged = self.extension.len() > at && !self.extension.starts_with(&SHARED);
+        let tag = is_tagged.then(|| self.extension.slice(at..))?;
         Decoder::new(&tag).get().ok()
     }
 }

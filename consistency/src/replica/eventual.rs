@@ -25,6 +25,7 @@
 //! | `retries.rs` | Deduplication of retried writes |
 //! | `retries/bounded_map.rs` | The hash table that holds recent requests |
 //! | `atomic.rs` | Atomic writes to several rows |
+//! | `shared_entry.rs` | The puts of a batch write that share one log entry |
 //! | `siblings.rs` | Writes to multi-value registers |
 //! | `expiring.rs` | Writes to counters and elements that have a time to live |
 //! | `escrow.rs` | Quotas: spending the local share and requesting more |
@@ -39,6 +40,7 @@ pub(super) mod merge;
 #[cfg(feature = "mutants")]
 mod mutants;
 pub(super) mod retries;
+pub(super) mod shared_entry;
 pub(super) mod siblings;
 mod spreading;
 

@@ -228,6 +228,11 @@ pub struct Request {
     pub context: Context,
     /// The client's ID for the request, which makes a retry safe.
     pub request_id: Option<RequestId>,
+    /// If not empty, the command is a [`Command::Atomic`] whose changes are independent puts of a batch write, to ascending rows of one
+    /// shard. This is the session in each put's request ID, whose other fields are those of `request_id`. The field is not sent to peers.
+    ///
+    /// The answer is an [`Answer::Page`] with each row's etag. After the error `NotHere`, the caller must send the puts separately.
+    pub item_sessions: Vec<u64>,
     /// For a retry, the node that received the first attempt and the level of that attempt.
     pub retry_of: Option<(NodeId, Level)>,
     /// The number of other regions in which an eventual or session write must be durable before the reply.
@@ -254,6 +259,7 @@ impl Request {
             level,
             context: Context::new(),
             request_id: None,
+            item_sessions: Vec::new(),
             retry_of: None,
             ttl: None,
             keeps_ttl: false,
@@ -262,6 +268,11 @@ impl Request {
             catalog: 0,
             deadline,
         }
+    }
+
+    /// Whether the request consists of independent puts that share a log entry. See `item_sessions`.
+    pub(crate) fn shares_entry(&self) -> bool {
+        !self.item_sessions.is_empty() && matches!(self.command, Command::Atomic(..))
     }
 }
 

@@ -147,6 +147,7 @@ fn write(node: &mut Node) {
         retry_of: None,
         ttl: None,
         keeps_ttl: false,
+        item_sessions: Vec::new(),
         max_staleness: None,
         ack_regions: 0,
         catalog: 0,

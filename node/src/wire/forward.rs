@@ -57,6 +57,7 @@ pub(super) fn request_from(request: v1::ForwardedRequest) -> Read<Request> {
             seq: id.seq,
             issued: Hlc(id.issued),
         }),
+        item_sessions: Vec::new(),
         retry_of: request.retry_of.map(retry).transpose()?,
         ack_regions: small(request.ack_regions, "number of regions")?,
         ttl: ttl_from_ms(request.ttl_ms),

@@ -138,6 +138,7 @@ fn request(command: Command) -> Request {
         ack_regions: 2,
         ttl: Some(Duration::from_secs(30)),
         keeps_ttl: true,
+        item_sessions: Vec::new(),
         max_staleness: Some(Duration::from_millis(7)),
         catalog: 0,
         deadline: Duration::from_micros(1_234_567),

@@ -1,13 +1,15 @@
 //! Routes a client request: rejects it, delays it, forwards it to another node, or passes it to the subsystem for its
 //! consistency level.
 
+use std::time::Duration;
+
 use crate::effect::Note;
 use crate::key::{OpId, ShardId};
 use crate::register::intent::IntentStep;
 use crate::request::Level;
 use crate::unstable::{Command, Reason, Refusal, Request};
 
-use crate::replica::eventual::atomic;
+use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};
 use crate::replica::replies::from_the_future;
 use crate::replica::step::Turn;
@@ -77,6 +79,10 @@ impl Replica {
             self.set_timer(until, Timer::Answered);
             return;
         }
+        if job.request.shares_entry() && !self.may_share_entry(now, id, &job.request) {
+            self.finish(turn, id, Err(shared_entry::not_shared()));
+            return;
+        }
         if !self.serves_request(&job.request) {
             if !self.refuse_repeated(turn, id) {
                 self.forward_to_holder(turn, id, shard);
@@ -111,10 +117,21 @@ impl Replica {
         }
     }
 
+    /// Whether this replica can accept puts that share an entry now. They are never forwarded, and never wait for their session.
+    fn may_share_entry(&self, now: Duration, id: JobId, request: &Request) -> bool {
+        let shard = request.command.shard();
+        self.writes_format_5()
+            && self.serves_request(request)
+            && self.region_reachable(now, shard)
+            && self.full_disk_refusal(id).is_none()
+            && self.covers_for(now, id, shard)
+    }
+
     /// Validates a request, and checks that this node is in a state to serve it.
     fn admit(&self, request: &Request) -> Result<(), Refusal> {
         self.check_merge_format(&request.command)?;
         match &request.command {
+            _ if request.shares_entry() => shared_entry::check(request),
             Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
             _ => admission::check(&self.topology, request),
         }?;

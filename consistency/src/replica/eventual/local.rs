@@ -267,7 +267,7 @@ impl Replica {
         let Some(row) = request.command.row().cloned() else {
             return Ok(());
         };
-        if self.answer_retry(turn, id, request, &row)?
+        if (!request.shares_entry() && self.answer_retry(turn, id, request, &row)?)
             || !self.has_enough_shares(turn, id, &request.command)?
         {
             return Ok(());
@@ -278,6 +278,7 @@ impl Replica {
         let seq = self.next_seq(shard, origin);
         let dot = Dot { origin, seq };
         let (changes, answer) = match &request.command {
+            _ if request.shares_entry() => self.shared_changes(turn, request, dot, hlc)?,
             Command::Atomic(_, parts) => self.all_changes(turn, request, parts, dot, hlc)?,
             _ => {
                 let (change, answer) = self.row_change(turn, request, &row, dot, hlc)?;
@@ -289,7 +290,9 @@ impl Replica {
         if self.would_hide_doubt(&request.context) {
             self.membership.keep_doubt(hlc);
         }
-        if let Some(request_id) = request.request_id {
+        if let Answer::Page { rows, .. } = &answer {
+            self.remember_shared(request, rows, dot, &context);
+        } else if let Some(request_id) = request.request_id {
             self.eventual.recent.remember_here(
                 row,
                 request_id,
@@ -370,7 +373,12 @@ impl Replica {
             deps,
             request: request.request_id,
             changes,
-            extension: Bytes::new(),
+            extension: match request.item_sessions.split_first() {
+                Some((_, further)) if request.shares_entry() && request.request_id.is_some() => {
+                    Entry::extension_for_sessions(further)
+                }
+                _ => Bytes::new(),
+            },
         }
     }
 

@@ -179,8 +179,13 @@ impl Replica {
             let is_foreign = origin.node != self.me.node
                 || (self.is_learner(shard)
                     && !self.rules.broken(Mutant::PredecessorRequestRepeated));
-            if let Some(id) = entry.request.filter(|_| is_foreign) {
-                self.eventual.recent_mut().note_accepted_elsewhere(id);
+            if is_foreign {
+                for id in entry.request_ids() {
+                    self.eventual.recent_mut().note_accepted_elsewhere(id);
+                    if self.rules.broken(Mutant::SharedEntryHidesRequests) {
+                        break;
+                    }
+                }
             }
             last = Some((seq, entry.hlc));
         }

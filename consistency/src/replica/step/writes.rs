@@ -16,7 +16,8 @@ const UNORDERED_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Writes {
     list: Vec<Write>,
-    /// The number of writes that were inserted before the end of the list.
+    /// The number of writes whose insertion has moved more than one other write. The ascending rows of a log entry do not count, because
+    /// each moves only the entry.
     unordered: usize,
     tree: BTreeMap<(Family, Bytes), Option<Bytes>>,
 }
@@ -44,8 +45,8 @@ impl Writes {
             match self.search(write.family, &write.key) {
                 Ok(at) => self.list[at] = write,
                 Err(at) => {
+                    self.unordered += usize::from(self.list.len() - at > 1);
                     self.list.insert(at, write);
-                    self.unordered += 1;
                 }
             }
             return;

@@ -260,6 +260,7 @@ impl Fixture {
             level,
             context,
             request_id: None,
+            item_sessions: Vec::new(),
             retry_of: None,
             ttl: None,
             keeps_ttl: false,

@@ -20,6 +20,7 @@
 //!                                          KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
 //! NODE rows|members|query|clear ...        see `ranges.rs`
 //! NODE atomic KEY : put KEY VALUE : ...    an atomic write: the partition key, then the changes
+//! NODE batch : put KEY VALUE : ...         puts that share a log entry, in key order; their sessions count up from that of `id`
 //! NODE alter KEY : if SORT VALUE : put SORT VALUE : ...
 //!                                          changes a bundle (one key's registers); also: absent SORT, delete SORT, version NAME
 //!      level=LEVEL                         the default is eventual
@@ -418,6 +419,10 @@ impl Play {
                 let (id, options) = self.transact(node, words, &plain);
                 return self.await_outcome(id, words, Level::Strong, options.deadline);
             }
+            ["batch", ..] => {
+                words.allow(&options);
+                return self.batch(node, words, &plain);
+            }
             _ => words.allow(&options),
         }
         let command = match plain[..] {
@@ -437,6 +442,21 @@ impl Play {
 
     fn send(&mut self, node: NodeId, words: &Words<'_>, command: Command) -> Vec<String> {
         let request = self.with_options(words, command);
+        let (level, deadline) = (request.level, request.deadline);
+        let id = self.cluster.ask(node, request);
+        self.await_outcome(id, words, level, deadline)
+    }
+
+    /// Sends puts that share a log entry.
+    fn batch(&mut self, node: NodeId, words: &Words<'_>, plain: &[&str]) -> Vec<String> {
+        let puts = plain.split(|word| *word == ":").skip(1);
+        let puts: Vec<Command> = puts
+            .map(|it| self.command(it, None).expect("a put"))
+            .collect();
+        let (count, first) = (puts.len(), puts[0].row().expect("a row").clone());
+        let mut request = self.with_options(words, Command::Atomic(first, puts));
+        let session = request.request_id.map_or(0, |it| it.session);
+        request.item_sessions = (session..).take(count).collect();
         let (level, deadline) = (request.level, request.deadline);
         let id = self.cluster.ask(node, request);
         self.await_outcome(id, words, level, deadline)
@@ -616,6 +636,7 @@ impl Play {
                 .and_then(|name| self.sessions.get(name).cloned())
                 .unwrap_or_default(),
             request_id: words.named("id").map(|name| self.request_id(name)),
+            item_sessions: Vec::new(),
             retry_of,
             ack_regions: words
                 .named("ack")

@@ -136,6 +136,27 @@ async fn batch_write_applies_each_item_once_however_it_is_retried() {
 }
 
 #[tokio::test]
+async fn batch_write_logs_the_puts_to_one_shard_together_and_answers_their_retries() {
+    let node = run(ALONE).await;
+    node.edge.driver.format(crate::format::CURRENT);
+    assert!(node.edge.driver.flush().await);
+    let mut kv = node.kv().await;
+    let mut batch = puts(0, 3, 10);
+    batch.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+    let first = kv.batch_write(batch.clone()).await.unwrap().into_inner();
+    // An etag names the log entry of its write.
+    let etag = &first.results[0].etag;
+    assert!(!etag.is_empty() && first.results.iter().all(|it| it.etag == *etag));
+
+    let mut row = json!({"keyspace": "profiles", "key": "0", "sort": "2", "value": "newer"});
+    call(&node, "put", &row).await.unwrap();
+    let again = kv.batch_write(batch).await.unwrap().into_inner();
+    assert_eq!(again.results, first.results);
+    row.as_object_mut().unwrap().remove("value");
+    assert_eq!(call(&node, "get", &row).await.unwrap()["value"], "newer");
+}
+
+#[tokio::test]
 async fn batch_write_checks_grants_and_the_rate_limit_for_each_item() {
     let node = start().await;
     let restrict = |more: &str| {

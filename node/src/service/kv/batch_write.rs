@@ -1,18 +1,20 @@
 //! `Kv.BatchWrite`: many independent writes in one request.
 //!
-//! Each item becomes the single request that has the same effect, and passes the same checks and encryption. The core does not know that
-//! the requests belong together. The options, the session token, the receipt and the handoff to the driver are paid for once per batch.
+//! Each item becomes the single request that has the same effect, and passes the same checks and encryption. The options, the session token
+//! and the receipt are paid for once per batch, and the puts to one shard normally share one log entry.
 //!
 //! # Reading order
 //!
 //! 1. This file: from items to requests of the core.
 //! 2. `batch_write/check.rs`: the rules for a whole batch.
 //! 3. `batch_write/admission.rs`: the limits on concurrent batches.
-//! 4. `batch_write/reply.rs`: combining the outcomes.
+//! 4. `batch_write/sharing.rs`: sending the puts to one shard together.
+//! 5. `batch_write/reply.rs`: combining the outcomes.
 
 mod admission;
 mod check;
 mod reply;
+mod sharing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +22,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Reason, Reply, Request};
+use hansa_consistency::unstable::{Reason, Request};
 use hansa_proto::batch::{item_session, single_request};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::task::JoinSet;
 
 pub(super) use self::admission::Admission;
-use self::reply::ItemOutcome;
+use self::reply::{ItemOutcome, Results};
 use super::TransportTimeout;
 use super::commands::has_total;
 use crate::access::Principal;
@@ -156,15 +158,17 @@ impl Edge {
         });
         let replies = self.run_batch(requests, units, options.deadline).await;
         unfinished.with(&replies);
-        let mut replies = replies?.into_iter();
-        let mut with_reply = |visible| Ok((replies.next().ok_or_else(lost_reply)??, visible));
+        let Results { items, applied } = replies?;
+        let mut replies = items.into_iter();
+        let mut with_reply =
+            |visible| Ok((replies.next().flatten().ok_or_else(lost_reply)??, visible));
         let outcomes: Vec<ItemOutcome> = accepted
             .into_iter()
             .map(|it| it.and_then(&mut with_reply))
             .collect();
         self.count_items(principal, &parts, outcomes.iter().map(outcome));
         self.check_common_failure(options, &outcomes)?;
-        self.batch_reply(options, outcomes, &sessions)
+        self.batch_reply(options, outcomes, applied, &sessions)
     }
 
     /// Counts the items for the audit log and the metrics.
@@ -289,9 +293,9 @@ impl Edge {
         requests: Vec<Request>,
         units: usize,
         deadline: Duration,
-    ) -> Result<Vec<Result<Reply, Failure>>, Failure> {
+    ) -> Result<Results, Failure> {
         if requests.is_empty() {
-            return Ok(Vec::new());
+            return Ok(Results::new(0));
         }
         let left = deadline.saturating_sub(self.driver.monotonic());
         if left.is_zero() {
@@ -314,25 +318,17 @@ impl Edge {
     }
 
     /// Like `Edge::execute` for each request. Only sites and strong writes, which a unique index may cover, need separate handling.
-    async fn execute_batch(&self, requests: Vec<Request>) -> Vec<Result<Reply, Failure>> {
-        if self.link.get().is_some() || requests.iter().any(|it| it.level == Level::Strong) {
-            return join_all(requests.into_iter().map(|it| self.execute(it))).await;
+    async fn execute_batch(&self, requests: Vec<Request>) -> Results {
+        // A site's upload relies on each log entry having one partition key, so its puts must not share entries.
+        if self.link.get().is_none() && requests.iter().all(|it| it.level != Level::Strong) {
+            return self.submit_items(&requests).await;
         }
-        let keyspaces: Vec<KeyspaceId> = requests
-            .iter()
-            .map(|it| it.command.shard().keyspace)
-            .collect();
-        let results = self
-            .driver
-            .submit_admitted(Caller::current(), requests)
-            .await;
-        let cluster = self.names().cluster();
-        let results = results.into_iter().zip(keyspaces);
+        let replies = join_all(requests.into_iter().map(|it| self.execute(it))).await;
+        let mut results = Results::new(replies.len());
+        for (at, reply) in replies.into_iter().enumerate() {
+            results.set(at, reply);
+        }
         results
-            .map(|(result, id)| {
-                result.map_err(|it| Failure::from_refusal(cluster, self.name_lost_keyspace(id, it)))
-            })
-            .collect()
     }
 }
 

@@ -26,6 +26,7 @@ impl Coverage {
             level,
             context,
             request_id,
+            item_sessions: _,
             retry_of,
             ack_regions,
             ttl,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_consistency::request::{Applied, Receipt};
+use hansa_consistency::request::{Applied, Level, Receipt};
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::unstable::{Answer, Reason, Reply};
 use hansa_proto::v1;
@@ -13,7 +13,67 @@ use crate::service::Edge;
 use crate::service::kv::fence;
 use crate::wire::{self, Options};
 
-pub(super) type ItemOutcome = Result<(Reply, Visible), Failure>;
+pub(super) type ItemOutcome = Result<(ItemReply, Visible), Failure>;
+
+/// The parts of a reply that are reported for each item.
+pub(super) struct ItemReply {
+    answer: Answer,
+    level: Level,
+}
+
+/// The results of a batch's requests.
+pub(super) struct Results {
+    /// The result of each request, in order, or `None` if it has not been set.
+    pub(super) items: Vec<Option<Result<ItemReply, Failure>>>,
+    /// The combined reply of the applied requests.
+    pub(super) applied: Option<Reply>,
+}
+
+impl Results {
+    pub(super) fn new(count: usize) -> Results {
+        Results {
+            items: std::iter::repeat_with(|| None).take(count).collect(),
+            applied: None,
+        }
+    }
+
+    /// Sets the result of the request at a position.
+    pub(super) fn set(&mut self, at: usize, result: Result<Reply, Failure>) {
+        if let Ok(reply) = &result {
+            self.add_applied(reply);
+        }
+        let item = |Reply { answer, level, .. }: Reply| ItemReply { answer, level };
+        self.items[at] = Some(result.map(item));
+    }
+
+    /// Sets the results of the puts at these positions, from the result of the request in which they shared a log entry.
+    pub(super) fn set_shared(&mut self, positions: &[usize], result: Result<Reply, Failure>) {
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(failure) => {
+                for at in positions {
+                    self.items[*at] = Some(Err(failure.clone()));
+                }
+                return;
+            }
+        };
+        self.add_applied(&reply);
+        if let Answer::Page { rows, .. } = reply.answer {
+            for (at, row) in positions.iter().zip(rows) {
+                let (etag, level) = (row.etag, reply.level);
+                let answer = Answer::Written { etag, total: 0 };
+                self.items[*at] = Some(Ok(ItemReply { answer, level }));
+            }
+        }
+    }
+
+    fn add_applied(&mut self, reply: &Reply) {
+        match &mut self.applied {
+            Some(all) => join(all, reply),
+            None => self.applied = Some(reply.clone()),
+        }
+    }
+}
 
 const OWN_REQUEST_ID: &str = ". Each item of a batch has its own request ID (`request_session`), which is valid only for that item";
 
@@ -72,21 +132,17 @@ impl Edge {
         &self,
         options: &Options,
         outcomes: Vec<ItemOutcome>,
+        applied: Option<Reply>,
         sessions: &[u64],
     ) -> Result<v1::BatchWriteReply, Failure> {
         let (names, now, hlc) = (self.names(), self.driver.now(), self.hlc());
         // Do not start with the request's context. The items' contexts include it, and a join would keep its older loss mark.
         let mut context = Context::new();
-        let mut applied: Option<Reply> = None;
         let mut results = Vec::with_capacity(outcomes.len());
         for (index, outcome) in outcomes.into_iter().enumerate() {
             let mut result = v1::BatchWriteResult::default();
             match outcome {
                 Ok((reply, visible)) => {
-                    match &mut applied {
-                        Some(all) => join(all, &reply),
-                        None => applied = Some(reply.clone()),
-                    }
                     let Answer::Written { etag, total } = reply.answer else {
                         return Err(Failure::internal(
                             "internal error: a write returned an unexpected kind of reply",
