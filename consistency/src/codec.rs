@@ -133,12 +133,26 @@ impl Encoder {
         encoder
     }
 
+    /// Encodes a record whose byte strings total `string_bytes`, and whose other fields form `parts` short groups. The buffer then needs
+    /// no reallocation, which would copy the strings again.
+    pub(crate) fn sized_record(value: &impl Encode, string_bytes: usize, parts: usize) -> Bytes {
+        let capacity = (string_bytes + parts * TRAILING_BYTES).max(ENCODED_TYPICALLY);
+        let mut encoder = Encoder {
+            out: Vec::with_capacity(capacity),
+        };
+        encoder.u8(FORMAT);
+        value.encode(&mut encoder);
+        encoder.finish()
+    }
+
     /// Returns the bytes with little spare capacity, because some encodings are kept for a long time.
     pub fn finish(self) -> Bytes {
+        // An allocator rounds a size up by about an eighth anyway.
+        let spare_max = TRAILING_BYTES.max(self.out.len() / 8);
         match self.out.len() <= ENCODED_TYPICALLY {
             // Copying a small buffer is faster than shrinking its allocation.
             true => shared_copy(&self.out),
-            false if self.out.capacity() - self.out.len() <= TRAILING_BYTES => self.out.into(),
+            false if self.out.capacity() - self.out.len() <= spare_max => self.out.into(),
             false => self.out.into_boxed_slice().into(),
         }
     }
@@ -646,6 +660,17 @@ mod tests {
         out.number(u64::MAX);
         assert_eq!(out.out.capacity(), capacity);
         assert_eq!(out.finish().as_ptr(), buffer);
+    }
+
+    #[test]
+    fn the_expected_size_does_not_change_a_record() {
+        let value = Bytes::from(vec![7; 4000]);
+        for expected in [0, 3999, 4000, 100_000] {
+            assert_eq!(
+                Encoder::sized_record(&value, expected, 1),
+                value.to_record()
+            );
+        }
     }
 
     #[test]

@@ -295,6 +295,11 @@ impl Encode for Entry {
             extension: input.bytes("extension")?,
         })
     }
+    fn to_record(&self) -> Bytes {
+        let size = |it: &Change| it.row.as_bytes().len() + it.state.size();
+        let changes: usize = self.changes.iter().map(size).sum();
+        Encoder::sized_record(self, changes + self.extension.len(), self.changes.len() + 1)
+    }
 }
 
 impl Encode for Record {
@@ -313,6 +318,10 @@ impl Encode for Record {
             chosen: input.get()?,
             retired: input.bool("retired")?,
         })
+    }
+    fn to_record(&self) -> Bytes {
+        // The parts are the state and the contexts.
+        Encoder::sized_record(self, self.state.size(), 2)
     }
 }
 
