@@ -397,8 +397,15 @@ pub const MAILBOX_PEER_BYTES_MAX: usize = 64 << 20;
 /// each queue to 16,384 items.
 pub const MAILBOX_EVENT_BYTES: usize = 4096;
 
-/// Groups handed to the commit thread and not yet synced.
+/// The driver hands over a full group only while fewer than this many groups are not yet synced.
 pub const GROUPS_IN_FLIGHT_MAX: usize = 2;
+
+/// The most groups whose syncs overlap. Each needs two threads and two file descriptors.
+pub(crate) const SYNCS_IN_FLIGHT_MAX: usize = 4;
+
+/// Syncs overlap only while they take at least this long on average. On a faster disk, the shorter wait is not worth the CPU time of more
+/// and smaller groups.
+pub(crate) const OVERLAP_SYNC_TIME_MIN: Duration = Duration::from_millis(1);
 
 /// How often the sequence file is synced if no outgoing vote forces an earlier sync. That file holds a copy of the store's write counter,
 /// which lets startup detect a truncated store.

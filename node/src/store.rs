@@ -38,6 +38,7 @@
 //! 11. `store/forgotten.rs`: key ranges that compaction may drop.
 //! 12. `store/keyring.rs`: the keys for encryption at rest.
 //! 13. `store/damage.rs` and `store/salvage.rs`: finding and replacing damaged files, and reading a damaged store.
+//! 14. `store/syncer.rs`: concurrent syncs of one file.
 
 mod checked;
 pub(crate) mod damage;
@@ -54,6 +55,7 @@ pub(crate) mod salvage;
 pub(crate) mod secret_file;
 pub mod sequence;
 mod sled;
+mod syncer;
 pub mod verify;
 pub(crate) mod warm;
 
@@ -168,7 +170,7 @@ pub trait View: Send + Sync {
     }
 }
 
-/// The store of one node. Batches are applied and synced by one thread at a time, called the *commit thread*. Any thread may read.
+/// The store of one node. Batches are applied by one thread at a time, called the *commit thread*. Any thread may read.
 ///
 /// Every engine must support [`Store::checkpoint`], and the conformance suite tests it. The node does not call it, because a backup exports
 /// rows instead of copying the store.
@@ -206,10 +208,16 @@ pub trait Store: View + 'static {
     }
 
     /// A copy of the batch that was applied last, for [`Store::redo`]. It is encrypted like the store. Returns `None` if the copy would
-    /// exceed `bytes_max`, if an earlier batch is not yet synced, or if the engine or the stored format does not support copies.
+    /// exceed `bytes_max`, if the batch is already synced, or if the engine or the stored format does not support copies.
     #[doc(hidden)]
     fn redo_record(&self, _bytes_max: usize) -> Option<Bytes> {
         None
+    }
+
+    /// Whether to apply and sync further batches while a sync is running: the engine and the stored format support it, and syncs are slow.
+    #[doc(hidden)]
+    fn should_overlap_syncs(&self) -> bool {
+        false
     }
 
     /// Applies a [`Store::redo_record`] if the store ends exactly before that batch, and returns whether it did. The caller must sync.

@@ -300,6 +300,10 @@ impl<R: RawStore> Store for Checked<R> {
         self.raw.redo_record(bytes_max)
     }
 
+    fn should_overlap_syncs(&self) -> bool {
+        self.raw.should_overlap_syncs()
+    }
+
     fn redo(&self, record: &[u8]) -> Result<bool, StoreError> {
         self.refuse_if_poisoned()?;
         self.poison_on_failure("a batch write", self.raw.redo(record))

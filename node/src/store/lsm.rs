@@ -65,7 +65,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
 use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family};
 use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
@@ -203,8 +203,8 @@ impl Db {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let mut journal = lock(&self.journal);
-        self.critical(|| journal.sync())
+        let sync = lock(&self.journal).prepare_sync();
+        self.critical(sync)
     }
 }
 
@@ -381,6 +381,11 @@ impl RawStore for LsmStore {
     fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
         self.is_upgraded()
             .then(|| lock(&self.db.journal).redo_record(bytes_max))?
+    }
+
+    fn should_overlap_syncs(&self) -> bool {
+        // Earlier versions read only the first copy of a chain (`store/sequence/copy.rs`).
+        self.db.format.load(Ordering::Relaxed) >= FORMAT_5 && lock(&self.db.journal).is_slow()
     }
 
     fn redo(&self, record: &[u8]) -> Result<bool, StoreError> {

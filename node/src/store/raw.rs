@@ -185,6 +185,11 @@ pub(super) trait RawStore: RawView + 'static {
         None
     }
 
+    /// As [`Store::should_overlap_syncs`](super::Store::should_overlap_syncs).
+    fn should_overlap_syncs(&self) -> bool {
+        false
+    }
+
     /// As [`Store::redo`](super::Store::redo).
     fn redo(&self, _record: &[u8]) -> Result<bool, StoreError> {
         Ok(false)

@@ -207,8 +207,8 @@ impl Db {
     fn delete_segments(&self, expiry: &mut Expiry, numbers: &[u32]) -> Result<(), StoreError> {
         // The batches that have replaced or deleted entries must be durable first. The moved entries are not in the journal, so they
         // must be flushed.
-        let mut journal = lock(&self.journal);
-        self.critical(|| journal.sync())?;
+        let journal = lock(&self.journal);
+        self.critical(journal.prepare_sync())?;
         let has_moved = std::mem::take(&mut expiry.moved_bytes) > 0;
         if has_moved {
             let mut buffers = lock(&self.buffers);

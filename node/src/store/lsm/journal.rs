@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -14,8 +15,10 @@ use xxhash_rust::xxh3::Xxh3;
 use super::batch::{Pointer, Update};
 use super::checkpoint::Sealed;
 use super::segment::{self, FIRST_FRAME, FRAME_HEAD, FRAME_TAIL, SegmentId, Summary};
+use crate::limits::OVERLAP_SYNC_TIME_MIN;
 use crate::store::StoreError;
 use crate::store::directory::replace_file;
+use crate::store::syncer::Syncer;
 
 /// A segment is preallocated in steps of this many bytes, by writing zeros. A sync of allocated blocks needs no commit of the file
 /// system's own journal. `fallocate` would not avoid that commit.
@@ -37,12 +40,10 @@ pub(super) struct Journal {
     /// The number of batches in this segment and all earlier segments.
     pub(super) batches: u64,
     file: File,
-    /// A second handle, which only syncs. The kernel reports a failed write-back once to each handle, so no other call can consume it.
-    syncer: File,
+    /// Counts the durable batches.
+    syncer: Arc<Syncer>,
     len: u64,
     file_len: u64,
-    /// The number of frames since the last sync.
-    unsynced: u64,
     /// The last frame.
     frame: Vec<u8>,
     /// A moving average of the sizes of the frames.
@@ -82,22 +83,16 @@ impl Journal {
         content: &[u8],
         summary: Summary,
     ) -> Result<Journal, StoreError> {
-        let open = || {
-            File::options()
-                .write(true)
-                .open(segment::path(db, id.number))
-                .map_err(writing())
-        };
+        let path = segment::path(db, id.number);
         let (len, mut hash) = (content.len() as u64, Box::new(Xxh3::new()));
         hash.update(content);
         Ok(Journal {
             id,
             batches,
-            file: open()?,
-            syncer: open()?,
+            file: File::options().write(true).open(&path).map_err(writing())?,
+            syncer: Arc::new(Syncer::open(&path, batches).map_err(writing())?),
             len,
             file_len: len,
-            unsynced: 0,
             frame: Vec::new(),
             average_bytes: 0,
             summary,
@@ -108,7 +103,7 @@ impl Journal {
     fn truncate(&self) -> Result<(), StoreError> {
         self.file
             .set_len(self.len)
-            .and_then(|()| self.syncer.sync_all())
+            .and_then(|()| self.syncer.sync_with(self.batches, File::sync_all))
             .map_err(writing())
     }
 
@@ -147,7 +142,7 @@ impl Journal {
         self.id.finish_frame(
             self.len as usize,
             is_seal,
-            self.unsynced == 0,
+            self.is_synced(),
             &mut self.frame,
         );
         let end = u32::try_from(self.len + self.frame.len() as u64)
@@ -155,7 +150,6 @@ impl Journal {
         self.file.write_all_at(&self.frame, self.len)?;
         self.hash.update(&self.frame);
         self.len = end.into();
-        self.unsynced += 1;
         Ok(())
     }
 
@@ -176,14 +170,23 @@ impl Journal {
         Ok(())
     }
 
-    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
-        if self.unsynced > 0 {
-            self.syncer
-                .sync_data()
-                .map_err(StoreError::io("syncing the journal"))?;
-            self.unsynced = 0;
+    fn is_synced(&self) -> bool {
+        self.syncer.synced() == self.batches
+    }
+
+    /// Whether the recent syncs took so long that later batches should not wait for them.
+    pub(super) fn is_slow(&self) -> bool {
+        self.syncer.average_time() >= OVERLAP_SYNC_TIME_MIN
+    }
+
+    /// Returns a function that makes the batches so far durable. Further batches can be appended and synced while it runs.
+    pub(super) fn prepare_sync(&self) -> impl FnOnce() -> Result<(), StoreError> + use<> {
+        let (syncer, batches) = (Arc::clone(&self.syncer), self.batches);
+        move || {
+            syncer
+                .sync(batches)
+                .map_err(StoreError::io("syncing the journal"))
         }
-        Ok(())
     }
 
     /// Seals and syncs this segment, and continues with the next segment.
@@ -213,13 +216,13 @@ impl Journal {
         (u128::from(self.id.store) << 64 | u128::from(batch)).to_le_bytes()
     }
 
-    /// A copy of the last batch, if only that batch is not synced.
+    /// A copy of the last batch, if it is not synced.
     pub(super) fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
         let body = self
             .frame
             .get(FRAME_HEAD..self.frame.len().checked_sub(FRAME_TAIL)?)?;
         let prefix = self.redo_prefix(self.batches);
-        (self.unsynced == 1 && prefix.len() + body.len() <= bytes_max)
+        (!self.is_synced() && prefix.len() + body.len() <= bytes_max)
             .then(|| [&prefix, body].concat().into())
     }
 

@@ -254,18 +254,18 @@ fn a_redo_record_applies_only_directly_after_its_previous_batch() {
     assert_eq!(store.redo_record(10_000), None);
     let record = store.redo_record(20_000).unwrap();
     apply(&store, &atomic_write());
-    assert_eq!(
-        store.redo_record(20_000),
-        None,
-        "an earlier batch is not synced"
-    );
+    let second = store.redo_record(20_000).unwrap();
+    store.sync().unwrap();
+    assert_eq!(store.redo_record(20_000), None, "the batch is synced");
     for store in [store, open(shorter.path()), open(other.path())] {
         assert!(!store.redo(&record).unwrap());
     }
     // A flush does not change which batch is next.
     open(without.path()).db.flush().unwrap();
     let store = open(without.path());
+    assert!(!store.redo(&second).unwrap());
     assert!(store.redo(&record).unwrap() && !store.redo(&record).unwrap());
+    assert!(store.redo(&second).unwrap());
     assert_has(&store, &atomic_write());
     drop(store);
     assert_has(&open(without.path()), &atomic_write());
