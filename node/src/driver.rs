@@ -10,14 +10,14 @@
 //! Three stages form a pipeline:
 //!
 //! - The *driver thread* steps the core and fills the open group.
-//! - The *commit* stage applies and syncs one group at a time.
+//! - The *apply* stage writes one group at a time to the store, which is then synced.
 //! - The *release* stage sends the messages and replies of each durable group.
 //!
-//! Two *commit threads* share the last two stages.
+//! The *commit threads* share the last two stages and the syncs.
 //!
 //! The open group grows while the previous group is being synced, so a slow disk leads to larger groups instead of more
-//! syncs. A write that is not yet durable is *pending*. Each step reads the store with the pending writes laid over it,
-//! so the core always sees its own writes.
+//! syncs. Only a light load with votes overlaps the syncs of several groups (`driver/pipeline.rs`). A write that is not yet durable is
+//! *pending*. Each step reads the store with the pending writes laid over it, so the core always sees its own writes.
 //!
 //! A batch has one write for each record, however many of its steps wrote that record. The log positions and the *store
 //! sequence*, a counter that increases as the node writes, change in nearly every step. The core therefore encodes them
@@ -84,7 +84,7 @@
 //! 3. `driver/caller.rs`: fair shares of capacity for each caller.
 //! 4. `driver/turns.rs`: the loop of the driver thread.
 //! 5. `driver/group.rs`: the contents of a group.
-//! 6. `driver/pipeline.rs`: the commit and release stages.
+//! 6. `driver/pipeline.rs`: the commit threads.
 //! 7. `driver/failure.rs`: the errors for open requests after a disk failure.
 //! 8. `driver/tips.rs`: durable positions for change streams.
 //! 9. `driver/wanted.rs`: cancellation of long scans.

@@ -407,6 +407,14 @@ pub(crate) const SYNCS_IN_FLIGHT_MAX: usize = 4;
 /// and smaller groups.
 pub(crate) const OVERLAP_SYNC_TIME_MIN: Duration = Duration::from_millis(1);
 
+/// The most steps in a group whose syncs overlap with those of another group. Larger groups indicate a heavy load, which gains more from
+/// sharing syncs.
+pub(crate) const OVERLAP_EVENTS_MAX: usize = 16;
+
+/// The number of groups after a vote during whose syncs the next group can start. Each needs a copy in the sequence file, which a load
+/// without votes should not pay for.
+pub(crate) const OVERLAP_GROUPS_AFTER_VOTE: usize = 8;
+
 /// How often the sequence file is synced if no outgoing vote forces an earlier sync. That file holds a copy of the store's write counter,
 /// which lets startup detect a truncated store.
 pub const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);

@@ -25,6 +25,8 @@ pub(crate) enum DiskMutant {
     CopyCountsAsSync,
     /// Startup ignores the copy of the last batch in the sequence file, and so mistakes a power cut for a truncated store.
     CopyNotRedone,
+    /// A group commit counts as durable when the sync of a later group has succeeded, although its own sync can still fail.
+    LaterSyncTrusted,
     /// A message from a step without writes is sent early, although it depends on data that is still being synced.
     ClaimsIgnored,
     /// A failed sync is retried once and then treated as successful, whatever the result.
@@ -253,7 +255,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 35] = [
+        const ALL: [DiskMutant; 36] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -261,6 +263,7 @@ mod chosen {
             DiskMutant::SequenceNotSynced,
             DiskMutant::CopyCountsAsSync,
             DiskMutant::CopyNotRedone,
+            DiskMutant::LaterSyncTrusted,
             DiskMutant::ClaimsIgnored,
             DiskMutant::SyncFailureIgnored,
             DiskMutant::BatchTorn,

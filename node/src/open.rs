@@ -564,12 +564,13 @@ fn look(
         SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
         error => error.into(),
     })?;
-    // This must be the first write, because the store accepts the copy only as its next batch.
-    if !rules.broken(DiskMutant::CopyNotRedone)
-        && let Some(record) = sequence.record_to_redo()?
-        && store.redo(&record).map_err(|error| unusable(plan, error))?
-    {
-        tracing::info!("restored the store's last batch from the sequence file");
+    // These must be the first writes, because the store accepts a copy only as its next batch.
+    if !rules.broken(DiskMutant::CopyNotRedone) {
+        for record in sequence.records_to_redo()? {
+            if store.redo(&record).map_err(|error| unusable(plan, error))? {
+                tracing::info!("restored the store's last batch from the sequence file");
+            }
+        }
     }
     // Sync the store, because data that the engine recovered after the process was killed may be only in the page cache.
     store.sync()?;

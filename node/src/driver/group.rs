@@ -58,7 +58,7 @@ pub(super) struct Group {
     /// The number of writes that the group's steps made. The writes themselves are in the driver's buffer of writes that are not yet
     /// durable.
     writes: usize,
-    /// The group's last write to each key. It is set when the group is handed to the pipeline, and the commit stage takes it.
+    /// The group's last write to each key. It is set when the group is handed to the pipeline, and the apply stage takes it.
     pub(super) batch: Option<Arc<Vec<Write>>>,
     pub(super) sequence: BatchSequence,
     pub(super) outputs: Vec<Output>,

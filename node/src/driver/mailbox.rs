@@ -440,7 +440,7 @@ impl Mailbox {
         self.lock().awaits_commit = true;
     }
 
-    /// Reports the end of a commit. This wakes the driver only if the driver has called [`Mailbox::await_commit`].
+    /// Reports the end of a commit, or that a group can overlap. This wakes the driver only if it has called [`Mailbox::await_commit`].
     pub(super) fn report_commit(&self) {
         let mut inner = self.lock();
         if std::mem::take(&mut inner.awaits_commit) {

@@ -1,31 +1,33 @@
-//! The two commit threads, which make groups durable and then send their replies and messages. A *group* is one batch of writes with one
+//! The commit threads, which make groups durable and then send their replies and messages. A *group* is one batch of writes with one
 //! sync (group commit), together with the *outputs*, such as replies and messages, that wait for that sync.
 //!
-//! A group passes two *stages*. Each stage takes one group at a time, in order:
+//! A group is applied (`pipeline/apply.rs`), synced and released (`pipeline/release.rs`). The *apply stage* and the *release stage* each
+//! take one group at a time, in order. A group is *committed* when its syncs and those of all earlier groups have ended.
 //!
 //! ```text
-//! driver: fill group 3 | commit: apply and sync group 2 | release: sequence file, sends, replies of group 1
+//! driver: fill group 3 | apply and sync group 2 | release: sends and replies of group 1
 //! ```
 //!
-//! Either thread runs either stage. The thread that has committed a group also releases it, unless the other thread is
-//! still releasing an earlier group. A reply therefore does not wait for a further thread to wake, and the second
-//! thread runs only while both stages have work.
+//! Any thread does any of this work. The thread that commits a group also releases it, unless another thread is still releasing an
+//! earlier group. A reply therefore does not wait for a further thread to wake.
 //!
-//! A Paxos vote also waits for the *sequence file*, which reveals a truncated store (`store/sequence.rs`). The release stage owns that file
-//! (`pipeline/release.rs`). Between applying and syncing a group with votes, the commit stage queues a copy of the batch for the release
-//! stage, so the two syncs overlap:
+//! A Paxos vote also waits for the *sequence file*, which reveals a truncated store (`store/sequence.rs`). The apply stage writes a copy of
+//! the batch to that file, and a second thread syncs the file during the store's sync. If the store provides no copy, the release stage
+//! writes the file after the store's sync. Otherwise a power cut could keep the file and lose the batch, and every later startup would
+//! treat the store as truncated.
+//!
+//! A group is normally applied after the previous group is committed. On a slow disk, a small group starts earlier if all batches that are
+//! being synced have copies. Its own copy extends their *chain*:
 //!
 //! ```text
-//! commit:   apply | sync the store
-//! release:        | write and sync the copy | sends and replies, after both syncs
+//! group 1: apply | sync the store and the file | release
+//! group 2:           apply | sync the store and the file | release
 //! ```
 //!
-//! The next batch *confirms* the copy: the file records that the copied batch is durable, again during the store's sync. Startup therefore
-//! never repairs a store that has also lost a later, acknowledged batch.
-//!
-//! If the store provides no copy, the file is written after the store's sync. Otherwise a power cut could keep the file and lose the
-//! batch, and every later startup would treat the store as truncated.
+//! The first batch after a chain *confirms* it: the file records that the copied batches are durable. Startup therefore never repairs a
+//! store that has also lost a later, acknowledged batch.
 
+mod apply;
 mod release;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,25 +39,25 @@ use std::time::Instant;
 
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
-use hansa_consistency::port::Write;
 use hansa_consistency::unstable::index::IndexProgress;
-use hansa_consistency::unstable::{Reason, Refusal, TimeStatus};
+use hansa_consistency::unstable::{Refusal, TimeStatus};
 
-use self::release::{BatchCopy, Releaser};
+use self::apply::{Applier, BatchSyncs, is_small};
+use self::release::Releaser;
 use super::failure::{DiskTrouble, Failure};
-use super::group::{Group, Output, bytes_of};
+use super::group::Group;
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, PeerSender};
-use crate::limits::GROUPS_IN_FLIGHT_MAX;
+use crate::limits::{GROUPS_IN_FLIGHT_MAX, SYNCS_IN_FLIGHT_MAX};
 use crate::lock::lock;
 use crate::mutant::{DiskMutant, DiskRules};
-use crate::store::sequence::SequenceFile;
+use crate::store::sequence::{FileSync, SequenceError, SequenceFile};
 use crate::store::{Store, StoreError, View};
 
 /// The progress of groups through the pipeline. The numbers only increase.
 #[derive(Debug, Default)]
 pub(super) struct GroupProgress {
-    /// The newest group that has left the commit stage, durable or failed.
+    /// The newest group that is committed, whether it is durable or has failed.
     pub(super) committed: AtomicU64,
     /// The newest group that is durable.
     pub(super) durable: AtomicU64,
@@ -126,7 +128,7 @@ impl GroupProgress {
     }
 }
 
-/// The state that the driver thread shares with both stages.
+/// The state that the driver thread shares with the commit threads.
 #[derive(Clone)]
 pub(super) struct PipelineShared {
     pub(super) node: NodeId,
@@ -138,41 +140,60 @@ pub(super) struct PipelineShared {
     pub(super) rules: DiskRules,
 }
 
-/// The commit and release stages. Dropping the pipeline lets its threads end after the queued groups.
+/// The commit threads. Dropping the pipeline lets its threads end after the queued groups.
 pub(super) struct Pipeline {
     stages: Arc<Stages>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// A group that has left the commit stage. If it has positions for change streams to publish (`tips.rs`), it comes with a snapshot
-/// taken right after its commit.
-type Committed = (Group, Option<Result<Arc<dyn View>, Refusal>>);
+/// A group that has left the apply stage.
+struct AppliedGroup {
+    group: Group,
+    /// The snapshot for the positions that change streams may read (`tips.rs`). It ends with the group's batch, so all of it is durable
+    /// when the group is released.
+    view: Option<Result<Arc<dyn View>, Refusal>>,
+    has_copy: bool,
+    /// Whether the batch was applied during a chain but is not part of it. The release stage must then confirm the chain.
+    must_confirm: bool,
+    /// The sequence that the group's own sync of the sequence file has made durable, or 0.
+    file_sequence: u64,
+}
 
-/// Work for the release stage. A write of the sequence file directly precedes the group that waits for it.
-#[allow(clippy::large_enum_variant, reason = "most tasks are groups")]
-enum ReleaseTask {
-    Copy(BatchCopy),
-    /// Confirms the previous copy, for a group of this life that does not otherwise write the file.
-    Confirm {
-        life: u64,
-    },
-    Group(Committed),
+/// An applied group that is not committed yet.
+struct SyncingGroup {
+    applied: AppliedGroup,
+    syncs_left: usize,
+}
+
+/// The identity of a group that is being synced.
+#[derive(Clone, Copy)]
+struct GroupId {
+    number: u64,
+    life: u64,
 }
 
 struct Stages {
     shared: PipelineShared,
-    /// The size limit of the copy of a batch, or `None` if the sequence file cannot hold copies.
-    record_bytes_max: Option<usize>,
-    /// Whether the batch that was applied last has a copy. Only the commit stage uses this.
-    has_copied: AtomicBool,
+    applier: Mutex<Applier>,
     queues: Mutex<Queues>,
     has_work: Condvar,
+    /// Wakes the *spare* threads, which only overlapping syncs need. They sleep until then, so that a fast disk keeps using the same two
+    /// threads and their caches.
+    needs_spares: Condvar,
 }
 
 struct Queues {
-    to_commit: VecDeque<Group>,
-    is_committing: bool,
-    to_release: VecDeque<ReleaseTask>,
+    to_apply: VecDeque<Group>,
+    is_applying: bool,
+    /// [`Applier::is_chain_open`], as of the last applied group.
+    is_chain_open: bool,
+    needs_spares: bool,
+    syncing: VecDeque<SyncingGroup>,
+    /// The syncs of the sequence file that wait for a thread.
+    file_syncs: VecDeque<(GroupId, FileSync)>,
+    /// The store sequence of the newest durable group.
+    durable_sequence: u64,
+    to_release: VecDeque<AppliedGroup>,
     /// `None` while a thread runs the release stage.
     releaser: Option<Releaser>,
     /// Whether the driver has handed over its last group.
@@ -180,49 +201,65 @@ struct Queues {
 }
 
 impl Queues {
-    /// Whether a thread can start on the next commit. Commits pause while too many groups wait for the release stage, which bounds the
-    /// memory if that stage hangs.
-    fn can_commit(&self) -> bool {
-        let groups = self
-            .to_release
-            .iter()
-            .filter(|it| matches!(it, ReleaseTask::Group(_)));
-        !self.is_committing && !self.to_commit.is_empty() && groups.count() <= GROUPS_IN_FLIGHT_MAX
+    /// Whether a thread can apply the next group. Groups wait while too many others wait for the release stage, which bounds the memory
+    /// if that stage hangs.
+    fn can_apply(&self) -> bool {
+        let may_start = |group: &Group| self.syncing.is_empty() || self.can_overlap(group);
+        !self.is_applying
+            && self.to_apply.front().is_some_and(may_start)
+            && self.to_release.len() <= GROUPS_IN_FLIGHT_MAX
+    }
+
+    fn can_overlap(&self, group: &Group) -> bool {
+        self.is_chain_open && self.syncing.len() < SYNCS_IN_FLIGHT_MAX && is_small(group)
     }
 }
 
 impl Pipeline {
-    /// Starts both threads. `newest` is the current store sequence, which must be durable.
+    /// Starts the threads. `newest` is the current store sequence, which must be durable.
     pub(super) fn start(
         shared: &PipelineShared,
         sequence: SequenceFile,
         newest: u64,
     ) -> io::Result<Pipeline> {
-        let record_bytes_max = sequence.record_bytes_max();
-        let releaser = Releaser::new(shared.clone(), sequence, newest);
+        let file = Arc::new(Mutex::new(sequence));
         let queues = Queues {
-            to_commit: VecDeque::new(),
-            is_committing: false,
+            to_apply: VecDeque::new(),
+            is_applying: false,
+            is_chain_open: false,
+            needs_spares: false,
+            syncing: VecDeque::new(),
+            file_syncs: VecDeque::new(),
+            durable_sequence: newest,
             to_release: VecDeque::new(),
-            releaser: Some(releaser),
+            releaser: Some(Releaser::new(shared.clone(), Arc::clone(&file), newest)),
             is_closed: false,
         };
         let mut pipeline = Pipeline {
             stages: Arc::new(Stages {
                 shared: shared.clone(),
-                record_bytes_max,
-                has_copied: AtomicBool::new(false),
+                applier: Mutex::new(Applier::new(shared.clone(), file)),
                 queues: Mutex::new(queues),
                 has_work: Condvar::new(),
+                needs_spares: Condvar::new(),
             }),
             threads: Vec::new(),
         };
-        for _ in 0..2 {
-            let stages = Arc::clone(&pipeline.stages);
+        // A group needs one thread for the store and one for the sequence file.
+        for number in 0..2 * SYNCS_IN_FLIGHT_MAX {
+            let (stages, is_spare) = (Arc::clone(&pipeline.stages), number >= 2);
             let thread = std::thread::Builder::new().name("hansa-commit".to_owned());
-            pipeline.threads.push(thread.spawn(move || stages.run())?);
+            pipeline
+                .threads
+                .push(thread.spawn(move || stages.run(is_spare))?);
         }
         Ok(pipeline)
+    }
+
+    /// Whether a group would start now, although earlier groups are being synced. If that changes, [`Mailbox::report_commit`] is called.
+    pub(super) fn can_overlap(&self, group: &Group) -> bool {
+        let queues = lock(&self.stages.queues);
+        !queues.is_applying && queues.to_apply.is_empty() && queues.can_overlap(group)
     }
 
     /// Queues a group without blocking. Returns the group as an error if the threads have ended early.
@@ -231,8 +268,8 @@ impl Pipeline {
         if self.stages.shared.progress.is_broken() {
             return Err(Box::new(group));
         }
-        queues.to_commit.push_back(group);
-        self.stages.offer_commit(queues);
+        queues.to_apply.push_back(group);
+        self.stages.offer_work(queues);
         Ok(())
     }
 
@@ -255,6 +292,7 @@ impl Pipeline {
     fn close(&self) {
         lock(&self.stages.queues).is_closed = true;
         self.stages.has_work.notify_all();
+        self.stages.needs_spares.notify_all();
     }
 }
 
@@ -272,7 +310,8 @@ impl Drop for BreakOnEarlyExit<'_> {
         if std::thread::panicking() || self.0.shared.progress.is_abandoned() {
             let mut queues = lock(&self.0.queues);
             self.0.shared.progress.broken.store(true, Ordering::Release);
-            queues.to_commit.clear();
+            queues.to_apply.clear();
+            queues.syncing.clear();
             queues.to_release.clear();
             self.0.has_work.notify_all();
             drop(queues);
@@ -285,34 +324,34 @@ impl Drop for BreakOnEarlyExit<'_> {
 impl Stages {
     /// The loop of a commit thread. One thread alone can finish all work, so a thread ends as soon as the pipeline is closed and it
     /// finds nothing to do.
-    fn run(&self) {
+    fn run(&self, is_spare: bool) {
         let _exit = BreakOnEarlyExit(self);
-        let mut queues = lock(&self.queues);
+        let sleeps = |it: &mut Queues| is_spare && !it.needs_spares && !it.is_closed;
+        let waited = self.needs_spares.wait_while(lock(&self.queues), sleeps);
+        let mut queues = waited.unwrap_or_else(PoisonError::into_inner);
         while !self.shared.progress.is_broken() && !self.shared.progress.is_abandoned() {
             let write_at = queues.releaser.as_ref().and_then(Releaser::write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
             let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());
-            if can_release && let Some(mut releaser) = queues.releaser.take() {
-                let task = queues.to_release.pop_front();
-                self.offer_commit(queues);
-                match task {
-                    Some(ReleaseTask::Copy(copy)) => releaser.write_copy(&copy),
-                    Some(ReleaseTask::Group(committed)) => releaser.release(committed),
-                    Some(ReleaseTask::Confirm { life }) => releaser.confirm_copy(life),
-                    None => {}
+            if let Some((id, sync)) = queues.file_syncs.pop_front() {
+                self.offer_work(queues);
+                queues = self.sync_file(id, sync);
+            } else if can_release && let Some(mut releaser) = queues.releaser.take() {
+                let committed = queues.to_release.pop_front();
+                self.offer_work(queues);
+                if let Some(committed) = committed {
+                    releaser.release(committed);
                 }
                 releaser.catch_up_when_due();
                 queues = lock(&self.queues);
                 queues.releaser = Some(releaser);
-            } else if queues.can_commit()
-                && let Some(group) = queues.to_commit.pop_front()
+            } else if queues.can_apply()
+                && let Some(group) = queues.to_apply.pop_front()
             {
-                queues.is_committing = true;
+                queues.is_applying = true;
+                let durable = queues.syncing.is_empty().then_some(queues.durable_sequence);
                 drop(queues);
-                let committed = commit(self, group);
-                queues = lock(&self.queues);
-                queues.is_committing = false;
-                queues.to_release.push_back(ReleaseTask::Group(committed));
+                queues = self.apply_and_sync(group, durable);
             } else if queues.is_closed {
                 return;
             } else if let Some(left) = left {
@@ -327,33 +366,141 @@ impl Stages {
         }
     }
 
-    /// Lets the other thread write the sequence file for a group whose batch has just been applied.
-    fn offer_file_write(&self, group: &Group) {
-        let has_votes = needs_file(&self.shared, group);
-        let copy = has_votes.then(|| self.copy_of(group)).flatten();
-        let follows_copy = self.has_copied.swap(copy.is_some(), Ordering::Relaxed);
-        let task = match copy {
-            Some(copy) => ReleaseTask::Copy(copy),
-            None if follows_copy && !has_votes => ReleaseTask::Confirm { life: group.life },
-            None => return,
-        };
-        lock(&self.queues).to_release.push_back(task);
-        self.has_work.notify_one();
-    }
-
-    fn copy_of(&self, group: &Group) -> Option<BatchCopy> {
-        Some(BatchCopy {
+    /// Applies a group, and syncs the store. Like the other syncs, it returns with the queues locked, so that this thread releases the
+    /// groups that it has committed.
+    fn apply_and_sync(&self, group: Group, durable: Option<u64>) -> MutexGuard<'_, Queues> {
+        let id = GroupId {
+            number: group.number,
             life: group.life,
-            sequence: group.sequence.sequence()?,
-            record: self.shared.store.redo_record(self.record_bytes_max?)?,
-        })
+        };
+        let mut applier = lock(&self.applier);
+        let (applied, syncs) = applier.apply(group, durable);
+        let is_chain_open = applier.is_chain_open();
+        drop(applier);
+
+        let mut queues = lock(&self.queues);
+        queues.is_applying = false;
+        queues.is_chain_open = is_chain_open;
+        if is_chain_open {
+            if !std::mem::replace(&mut queues.needs_spares, true) {
+                self.needs_spares.notify_all();
+            }
+            self.shared.mailbox.report_commit();
+        }
+        let syncs_left = syncs
+            .as_ref()
+            .map_or(0, |it| 1 + usize::from(it.file.is_some()));
+        queues.syncing.push_back(SyncingGroup {
+            applied,
+            syncs_left,
+        });
+        let Some(BatchSyncs { begun, stats, file }) = syncs else {
+            self.commit_synced(&mut queues);
+            return queues;
+        };
+        queues.file_syncs.extend(file.map(|it| (id, it)));
+        self.offer_work(queues);
+        self.sync_store(id, begun, stats)
     }
 
-    /// Unlocks the queues, and wakes an idle thread if the next commit can start.
-    fn offer_commit(&self, queues: MutexGuard<'_, Queues>) {
-        let can_commit = queues.can_commit();
+    fn sync_store(&self, id: GroupId, begun: Instant, stats: GroupStats) -> MutexGuard<'_, Queues> {
+        let rules = self.shared.rules;
+        let is_skipped = rules.broken(DiskMutant::SyncSkipped)
+            || (rules.broken(DiskMutant::SyncSkippedAtTimes) && id.number.is_multiple_of(4));
+        let synced = match is_skipped {
+            true => Ok(()),
+            false => self.shared.store.sync(),
+        };
+        let took = begun.elapsed();
+        let mut queues = lock(&self.queues);
+        let is_synced = synced.is_ok();
+        if is_synced && rules.broken(DiskMutant::LaterSyncTrusted) {
+            let syncing = queues.syncing.iter_mut();
+            for earlier in syncing.filter(|it| it.applied.group.number < id.number) {
+                earlier.syncs_left = 0;
+            }
+        }
+        let outcome = synced.map_err(|it| store_failure(id.life, id.number, &it));
+        self.end_sync(&mut queues, id, outcome.map(|()| 0));
+        if is_synced {
+            self.shared.observer.group(&GroupStats { took, ..stats });
+        }
+        queues
+    }
+
+    fn sync_file(&self, id: GroupId, sync: FileSync) -> MutexGuard<'_, Queues> {
+        let begun = Instant::now();
+        let outcome = sync.run().map_err(|it| file_failure(id.life, &it));
+        let took = begun.elapsed();
+        if self.shared.rules.broken(DiskMutant::CopyCountsAsSync)
+            && let Ok(sequence) = &outcome
+        {
+            self.shared
+                .progress
+                .sequence
+                .store(*sequence, Ordering::Release);
+        }
+        let mut queues = lock(&self.queues);
+        let is_synced = outcome.is_ok();
+        self.end_sync(&mut queues, id, outcome);
+        if is_synced {
+            self.shared.observer.sequence_synced(took);
+        }
+        queues
+    }
+
+    /// Records the end of one of a group's syncs. A success has the sequence that the sync made durable in the sequence file, or 0.
+    fn end_sync(&self, queues: &mut Queues, id: GroupId, outcome: Result<u64, Failure>) {
+        let mut syncing = queues.syncing.iter_mut();
+        // The group is gone if the pipeline has broken.
+        let Some(SyncingGroup {
+            applied,
+            syncs_left,
+        }) = syncing.find(|it| it.applied.group.number == id.number)
+        else {
+            return;
+        };
+        *syncs_left = syncs_left.saturating_sub(1);
+        match outcome {
+            Ok(sequence) => applied.file_sequence = applied.file_sequence.max(sequence),
+            Err(failure) => {
+                applied.group.failed.get_or_insert(failure);
+                queues.is_chain_open = false;
+            }
+        }
+        self.commit_synced(queues);
+    }
+
+    /// Commits the oldest groups whose syncs have ended. A group fails if an earlier group has failed, even if its own syncs succeeded:
+    /// the journal is valid only up to its first missing batch.
+    fn commit_synced(&self, queues: &mut Queues) {
+        let (progress, mailbox) = (&self.shared.progress, &self.shared.mailbox);
+        while queues.syncing.front().is_some_and(|it| it.syncs_left == 0)
+            && let Some(SyncingGroup { mut applied, .. }) = queues.syncing.pop_front()
+        {
+            let group = &mut applied.group;
+            group.failed = match group.failed.take() {
+                Some(failure) => Some(progress.fail(failure, mailbox)),
+                None => progress.failure_of(group.life),
+            };
+            if group.failed.is_none() {
+                queues.durable_sequence = queues
+                    .durable_sequence
+                    .max(group.sequence.sequence().unwrap_or(0));
+                progress.durable.store(group.number, Ordering::Release);
+            }
+            progress.committed.store(group.number, Ordering::Release);
+            queues.to_release.push_back(applied);
+            mailbox.report_commit();
+        }
+    }
+
+    /// Unlocks the queues, and wakes an idle thread if there is work for it.
+    fn offer_work(&self, queues: MutexGuard<'_, Queues>) {
+        let can_release = queues.releaser.is_some() && !queues.to_release.is_empty();
+        let has_work = can_release || !queues.file_syncs.is_empty() || queues.can_apply();
         drop(queues);
-        if can_commit {
+        if has_work {
             self.has_work.notify_one();
         }
     }
@@ -364,73 +511,24 @@ fn needs_file(shared: &PipelineShared, group: &Group) -> bool {
     group.sequence.needs_file() && !shared.rules.broken(DiskMutant::SequenceNotSynced)
 }
 
-/// The commit stage: applies the group's batch to the store, and syncs the store.
-fn commit(stages: &Stages, mut group: Group) -> Committed {
-    let shared = &stages.shared;
-    let progress = &shared.progress;
-    group.failed = progress.failure_of(group.life);
-    if let Some(batch) = group.batch.take()
-        && group.failed.is_none()
-    {
-        group.failed = match make_durable(stages, &mut group, &batch) {
-            Ok(()) => None,
-            Err(error) => Some(progress.fail(failure(&group, &error), &shared.mailbox)),
-        };
-    }
-    if group.failed.is_none() {
-        progress.durable.store(group.number, Ordering::Release);
-    }
-    let has_tips = group.outputs.iter().any(|it| matches!(it, Output::Tip(_)));
-    let view = has_tips.then(|| snapshot(shared));
-    progress.committed.store(group.number, Ordering::Release);
-    shared.mailbox.report_commit();
-    (group, view)
-}
-
-fn snapshot(shared: &PipelineShared) -> Result<Arc<dyn View>, Refusal> {
-    let failed = |it| Refusal::not_applied(Reason::StoreFailed, format!("{it}; try another node"));
-    shared.store.snapshot().map(Arc::from).map_err(failed)
-}
-
-fn make_durable(stages: &Stages, group: &mut Group, batch: &[Write]) -> Result<(), StoreError> {
-    let shared = &stages.shared;
-    let begun = Instant::now();
-    shared.store.apply_in_reserve(batch)?;
-    stages.offer_file_write(group);
-    if shared.rules.broken(DiskMutant::TipBeforeSync) {
-        for output in group
-            .outputs
-            .extract_if(.., |it| matches!(it, Output::Tip(_)))
-        {
-            if let Output::Tip(due) = output {
-                due.publish(&snapshot(shared));
-            }
-        }
-    }
-    let at_times = shared.rules.broken(DiskMutant::SyncSkippedAtTimes);
-    let fourth = group.number.is_multiple_of(4);
-    let skipped = shared.rules.broken(DiskMutant::SyncSkipped) || (at_times && fourth);
-    if !skipped {
-        shared.store.sync()?;
-    }
-    shared.observer.group(&GroupStats {
-        events: group.events,
-        writes: batch.len(),
-        bytes: bytes_of(batch),
-        took: begun.elapsed(),
-    });
-    Ok(())
-}
-
-fn failure(group: &Group, error: &StoreError) -> Failure {
+fn store_failure(life: u64, number: u64, error: &StoreError) -> Failure {
     let full = matches!(error, StoreError::Full { .. });
     Failure {
-        life: group.life,
-        unapplied_from: full.then_some(group.number),
+        life,
+        unapplied_from: full.then_some(number),
         trouble: match full {
             true => DiskTrouble::Full,
             false => DiskTrouble::Failed,
         },
+        cause: error.to_string().into(),
+    }
+}
+
+fn file_failure(life: u64, error: &SequenceError) -> Failure {
+    Failure {
+        life,
+        unapplied_from: None,
+        trouble: DiskTrouble::Failed,
         cause: error.to_string().into(),
     }
 }

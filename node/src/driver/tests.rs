@@ -42,6 +42,9 @@ enum Disk {
     DamagesRows,
 }
 
+/// Ends a running sync, which succeeds if the test sends `true`.
+type HeldSync = std::sync::mpsc::Sender<bool>;
+
 /// A store on a disk that the test controls.
 struct TestStore {
     inner: Arc<dyn Store>,
@@ -55,6 +58,8 @@ struct TestStore {
     gate: Gate,
     /// The copy that the store provides for every batch.
     record: Mutex<Option<Bytes>>,
+    /// If this is set, the store counts as slow, and passes each sync to the test.
+    held_syncs: Mutex<Option<std::sync::mpsc::Sender<HeldSync>>>,
 }
 
 impl TestStore {
@@ -69,6 +74,7 @@ impl TestStore {
             descended: AtomicUsize::new(0),
             gate: Gate::default(),
             record: Mutex::default(),
+            held_syncs: Mutex::default(),
         })
     }
 
@@ -194,15 +200,24 @@ impl Store for TestStore {
         }
     }
 
+    fn should_overlap_syncs(&self) -> bool {
+        self.held_syncs.lock().unwrap().is_some()
+    }
+
     fn sync(&self) -> Result<(), StoreError> {
         let applied = self.inner.snapshot()?;
+        let held_syncs = self.held_syncs.lock().unwrap().clone();
+        let is_failed = held_syncs.is_some_and(|test| {
+            let (held, succeeds) = std::sync::mpsc::channel();
+            test.send(held).is_err() || succeeds.recv() != Ok(true)
+        });
         let hangs = |disk: &mut Disk| *disk == Disk::Hangs;
         let disk = self.disk.lock().unwrap();
         // The wait is bounded, so that a failing test still ends.
         let patience = Duration::from_secs(10);
         let disk = self.changed.wait_timeout_while(disk, patience, hangs);
         let disk = disk.unwrap().0;
-        if matches!(*disk, Disk::Hangs | Disk::FailsToSync) {
+        if is_failed || matches!(*disk, Disk::Hangs | Disk::FailsToSync) {
             return Err(StoreError::Poisoned {
                 cause: "told to fail".into(),
             });
@@ -408,6 +423,7 @@ mod copies;
 mod groups;
 #[cfg(feature = "mutants")]
 mod mutants;
+mod overlap;
 mod peers;
 mod prefetch;
 mod tips;

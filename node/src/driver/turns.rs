@@ -521,16 +521,19 @@ impl Turns {
         }
     }
 
-    /// Whether the pipeline accepts the open group now. It accepts any group while the disk is idle, and a full group even
-    /// during the previous sync. If the result is `false` and the driver has something to hand over, the end of that sync wakes
-    /// the driver.
+    /// Whether the pipeline accepts the open group now. It accepts any group while the disk is idle. During a sync, it accepts a full
+    /// group, or a group whose sync can overlap. If the result is `false` and the driver has something to hand over, the pipeline wakes
+    /// the driver when it has room.
     fn may_hand_over(&self) -> bool {
         let room = match self.open.is_full() {
             true => GROUPS_IN_FLIGHT_MAX as u64,
             false => 1,
         };
         let committed = &self.shared.progress.committed;
-        let has_room = || self.open.number - 1 - committed.load(Ordering::Acquire) < room;
+        let has_room = || {
+            self.open.number - 1 - committed.load(Ordering::Acquire) < room
+                || self.pipeline.can_overlap(&self.open)
+        };
         // A broken pipeline rejects the group, which shuts the node down.
         if has_room() || self.shared.progress.is_broken() {
             return true;

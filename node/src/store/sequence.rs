@@ -7,8 +7,9 @@
 //! if a crash tears a write, the other slot still holds the previous number.
 //!
 //! - A *plain slot* holds a sequence that was durable in the store before the slot was written.
-//! - A *copy slot* holds a sequence and a *copy* of the batch that reaches it (`sequence/copy.rs`). It is synced concurrently with that
-//!   batch. If a power cut keeps the slot and loses the batch, startup applies the copy.
+//! - A *copy slot* holds a *chain*: the *copies* of one or more consecutive batches, each with its sequence (`sequence/copy.rs`). A copy is
+//!   synced concurrently with its batch. If a power cut keeps the copy and loses the batch, startup applies the copy. All batches before
+//!   the chain are durable in the store when the chain begins.
 //!
 //! Copies contain user data, so they are *wiped*: overwritten with zeros. A slot is overwritten or wiped only if an earlier sync has
 //! made an equal or higher sequence durable in another slot.
@@ -25,10 +26,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::copy::CopySlot;
+use super::syncer::Syncer;
 
 const MAGIC: &[u8; 8] = b"hansaseq";
 const FORMAT: u8 = 1;
@@ -93,11 +96,30 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> SequenceError {
     move |source| SequenceError::Io { what, source }
 }
 
+/// The sync that completes a write of the sequence file. The file accepts further copies while the sync runs.
+#[derive(Debug)]
+pub(crate) struct FileSync {
+    syncer: Arc<Syncer>,
+    write: u64,
+    sequence: u64,
+}
+
+impl FileSync {
+    /// Syncs the file, and returns the sequence that it now holds durably.
+    pub(crate) fn run(self) -> Result<u64, SequenceError> {
+        self.syncer.sync(self.write).map_err(io_error(WRITING))?;
+        Ok(self.sequence)
+    }
+}
+
 /// The open sequence file. The caller's lock on the data directory ensures that there is only one writer.
 #[derive(Debug)]
 pub struct SequenceFile {
     file: File,
-    /// The highest durable sequence in a plain slot.
+    syncer: Arc<Syncer>,
+    /// The number of writes since the file was opened. The following fields include the writes whose [`FileSync`] has not ended.
+    writes: u64,
+    /// The highest sequence in a plain slot.
     plain: u64,
     /// The plain slot that does not hold `plain`.
     next_slot: usize,
@@ -160,6 +182,8 @@ impl SequenceFile {
             .map_err(io_error(WRITING))?;
         Ok(SequenceFile {
             file,
+            syncer: Arc::new(Syncer::open(path, 0).map_err(io_error(WRITING))?),
+            writes: 0,
             plain,
             // Write the older slot next, or the torn slot if there is one.
             next_slot: usize::from(first == Some(plain)),
@@ -180,8 +204,8 @@ impl SequenceFile {
             .max()
     }
 
-    /// The highest sequence known to be durable. If the newest slot is damaged, this is one write behind, because such damage looks
-    /// the same as a write that a crash interrupted.
+    /// The highest sequence in the file. If the newest write is damaged, this is the sequence before that write, because such damage
+    /// looks the same as a write that a crash interrupted.
     pub fn current(&self) -> u64 {
         self.plain.max(self.copies[self.newest_copy()].sequence())
     }
@@ -193,41 +217,87 @@ impl SequenceFile {
     /// [`SequenceError::Poisoned`].
     pub fn write(&mut self, sequence: u64) -> Result<(), SequenceError> {
         self.check_above(sequence)?;
-        self.update(sequence, None)
+        self.catch_up(sequence)
     }
 
-    /// The size limit of a record for [`Self::write_copy`], or `None` if the file has no copy slots.
+    /// The size limit of a record for [`Self::begin_chain`], or `None` if the file has no copy slots.
     pub(crate) fn record_bytes_max(&self) -> Option<usize> {
         self.has_copy_slots.then_some(copy::RECORD_BYTES_MAX)
     }
 
-    /// Like [`Self::write`], for a `sequence` whose batch may not be durable yet. `record` is the store's copy of that batch.
+    /// Writes the first copy of a new chain. `record` is the store's copy of the batch that reaches `sequence`, which may not be durable
+    /// yet. Returns `None` if the file has already reached that sequence.
     ///
-    /// `durable` is the store sequence before the batch. It goes to a plain slot in the same sync, so the file is only one batch behind
+    /// `durable` is the store sequence before the batch. It goes to a plain slot in the same sync, so the file is only one chain behind
     /// even if both copy slots are destroyed.
+    pub(crate) fn begin_chain(
+        &mut self,
+        durable: u64,
+        sequence: u64,
+        record: &[u8],
+    ) -> Result<Option<FileSync>, SequenceError> {
+        if sequence <= self.current() {
+            return Ok(None);
+        }
+        self.update(durable, Some((sequence, record))).map(Some)
+    }
+
+    /// Adds a copy to the newest chain, which must end with the previous batch. Returns `None` if the copy does not fit, or if the chain
+    /// has been confirmed.
+    pub(crate) fn extend_chain(
+        &mut self,
+        sequence: u64,
+        record: &[u8],
+    ) -> Result<Option<FileSync>, SequenceError> {
+        self.check_above(sequence)?;
+        if !self.has_unconfirmed_copy() {
+            return Ok(None);
+        }
+        let newest = self.newest_copy();
+        let fits = self.critical(|it| it.copies[newest].append(&it.file, sequence, record))?;
+        Ok(fits.then(|| self.count_write()))
+    }
+
+    /// Records that the batches of the newest chain are durable in the store. Returns `None` if the file already shows that.
+    pub(crate) fn confirm_chain(
+        &mut self,
+        durable: u64,
+    ) -> Result<Option<FileSync>, SequenceError> {
+        if !self.has_unconfirmed_copy() {
+            return Ok(None);
+        }
+        self.update(durable, None).map(Some)
+    }
+
+    /// Writes and syncs a chain of one copy.
+    #[cfg(test)]
     pub(crate) fn write_copy(
         &mut self,
         durable: u64,
         sequence: u64,
         record: &[u8],
-    ) -> Result<(), SequenceError> {
-        self.check_above(sequence)?;
-        self.update(durable, Some((sequence, record)))
+    ) -> Result<u64, SequenceError> {
+        self.begin_chain(durable, sequence, record)?.unwrap().run()
     }
 
     /// Whether a copy is ahead of the plain slots, so that the file does not show whether its batch became durable.
-    pub(crate) fn has_unconfirmed_copy(&self) -> bool {
+    fn has_unconfirmed_copy(&self) -> bool {
         self.current() > self.plain
     }
 
-    /// The record of the only batch that a power cut can have taken from the store, if any. All earlier batches were synced, so a store
-    /// that lacks one of them is truncated and must not be repaired.
-    pub(crate) fn record_to_redo(&self) -> Result<Option<Vec<u8>>, SequenceError> {
+    /// The records of the only batches that a power cut can have taken from the store, oldest first. All earlier batches were synced, so a
+    /// store that lacks one of them is truncated and must not be repaired.
+    pub(crate) fn records_to_redo(&self) -> Result<Vec<Vec<u8>>, SequenceError> {
         if !self.has_unconfirmed_copy() {
-            return Ok(None);
+            return Ok(Vec::new());
         }
         let newest = &self.copies[self.newest_copy()];
-        newest.record(&self.file).map_err(io_error(READING))
+        newest.records(&self.file).map_err(io_error(READING))
+    }
+
+    /// Whether all writes are durable.
+    pub(crate) fn is_synced(&self) -> bool {
+        self.syncer.synced() == self.writes
     }
 
     /// Whether a plain slot has reached `durable`, and all copies up to that sequence are wiped.
@@ -238,7 +308,21 @@ impl SequenceFile {
     /// With one sync, raises a plain slot to `durable` and wipes the copies that the plain slots had already reached. `durable` must be
     /// durable in the store. The file is settled after at most two calls.
     pub(crate) fn catch_up(&mut self, durable: u64) -> Result<(), SequenceError> {
-        self.update(durable, None)
+        let before = (self.plain, self.next_slot, self.copies);
+        let synced = self.update(durable, None).and_then(|_| self.sync());
+        if synced.is_err() {
+            // `current` must not report a sequence whose write has failed.
+            (self.plain, self.next_slot, self.copies) = before;
+        }
+        synced
+    }
+
+    /// Returns when a plain slot durably holds at least `durable`, and all writes are durable.
+    pub(crate) fn cover(&mut self, durable: u64) -> Result<(), SequenceError> {
+        match durable > self.plain {
+            true => self.catch_up(durable),
+            false => self.sync(),
+        }
     }
 
     /// Wipes all copies, and adds the copy slots to the file of an earlier version. [`Self::current`] must be durable in the store.
@@ -284,17 +368,44 @@ impl SequenceFile {
         Ok(())
     }
 
-    fn update(&mut self, durable: u64, copy: Option<(u64, &[u8])>) -> Result<(), SequenceError> {
+    /// Runs a step whose failure leaves the file in an unknown state, and rejects all later writes if it fails.
+    fn critical<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> io::Result<T>,
+    ) -> Result<T, SequenceError> {
         if self.poisoned {
             return Err(SequenceError::Poisoned);
         }
-        let written = self.write_and_sync(durable, copy);
-        self.poisoned = written.is_err();
-        written.map_err(io_error(WRITING))
+        let result = step(self);
+        self.poisoned = result.is_err();
+        result.map_err(io_error(WRITING))
     }
 
-    /// Changes `self` only after the sync, so [`Self::current`] stays durable after an error.
-    fn write_and_sync(&mut self, durable: u64, copy: Option<(u64, &[u8])>) -> io::Result<()> {
+    fn sync(&mut self) -> Result<(), SequenceError> {
+        self.critical(|it| it.syncer.sync(it.writes))
+    }
+
+    fn count_write(&mut self) -> FileSync {
+        self.writes += 1;
+        FileSync {
+            syncer: Arc::clone(&self.syncer),
+            write: self.writes,
+            sequence: self.current(),
+        }
+    }
+
+    fn update(
+        &mut self,
+        durable: u64,
+        copy: Option<(u64, &[u8])>,
+    ) -> Result<FileSync, SequenceError> {
+        // The slots that are not overwritten must be durable.
+        self.sync()?;
+        self.critical(|it| it.write_slots(durable, copy))?;
+        Ok(self.count_write())
+    }
+
+    fn write_slots(&mut self, durable: u64, copy: Option<(u64, &[u8])>) -> io::Result<()> {
         let mut copies = self.copies;
         if let Some((sequence, record)) = copy {
             copies[1 - self.newest_copy()].write(&self.file, sequence, record)?;
@@ -302,16 +413,12 @@ impl SequenceFile {
         for slot in copies.iter_mut().filter(|it| it.is_obsolete(self.plain)) {
             slot.wipe(&self.file)?;
         }
-        let raises_plain = durable > self.plain;
-        if raises_plain {
+        if durable > self.plain {
             write_slot(&self.file, self.next_slot, durable)?;
-        }
-        self.file.sync_data()?;
-        self.copies = copies;
-        if raises_plain {
             self.plain = durable;
             self.next_slot = 1 - self.next_slot;
         }
+        self.copies = copies;
         Ok(())
     }
 }

@@ -1,37 +1,29 @@
-//! The release stage, which writes the sequence file and sends the replies and messages that waited for a group.
+//! The release stage, which sends the replies and messages that waited for a group.
 //!
-//! A vote makes the stage write the file immediately. Without votes, the stage *settles* the file after [`SEQUENCE_SYNC_INTERVAL`]: it
-//! records the newest store sequence, and wipes the copies of batches. Each write for a vote restarts that interval and removes older
-//! copies itself, so a steady stream of votes waits for no additional sync.
+//! The stage writes the sequence file for a vote that has no copy. Without votes, it *settles* the file after [`SEQUENCE_SYNC_INTERVAL`]:
+//! it records the newest store sequence, and wipes the copies of batches. Each write for a vote restarts that interval and removes older
+//! chains itself, so a steady stream of votes waits for no additional sync.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use bytes::Bytes;
 use hansa_consistency::port::Family;
 use hansa_consistency::unstable::{Envelope, Event};
 
-use super::{Committed, PipelineShared, needs_file};
-use crate::driver::failure::{DiskTrouble, Failure};
+use super::{AppliedGroup, PipelineShared, file_failure, needs_file};
 use crate::driver::group::Output;
 use crate::driver::mailbox::Mail;
 use crate::limits::SEQUENCE_SYNC_INTERVAL;
-use crate::mutant::DiskMutant;
+use crate::lock::lock;
 use crate::store::sequence::{SequenceError, SequenceFile};
-
-/// The copy of a batch that the commit stage is syncing.
-pub(super) struct BatchCopy {
-    /// The life of the replica that produced the batch.
-    pub(super) life: u64,
-    /// The store sequence after the batch.
-    pub(super) sequence: u64,
-    pub(super) record: Bytes,
-}
 
 /// The state of the release stage.
 pub(super) struct Releaser {
     shared: PipelineShared,
-    file: SequenceFile,
+    file: Arc<Mutex<SequenceFile>>,
+    /// The newest store sequence that is known to be durable in the sequence file.
+    file_sequence: u64,
     /// The newest store sequence that is durable in the store.
     newest: u64,
     write_at: Option<Instant>,
@@ -39,10 +31,16 @@ pub(super) struct Releaser {
 
 impl Releaser {
     /// `newest` is the current store sequence, which must be durable.
-    pub(super) fn new(shared: PipelineShared, file: SequenceFile, newest: u64) -> Releaser {
+    pub(super) fn new(
+        shared: PipelineShared,
+        file: Arc<Mutex<SequenceFile>>,
+        newest: u64,
+    ) -> Releaser {
+        let file_sequence = lock(&file).current();
         let mut releaser = Releaser {
             shared,
             file,
+            file_sequence,
             newest,
             write_at: None,
         };
@@ -59,15 +57,16 @@ impl Releaser {
     /// Writes the sequence file once it has been unsettled for [`SEQUENCE_SYNC_INTERVAL`]. Syncs at most once, so that a waiting group
     /// precedes the second sync that a wipe needs.
     pub(super) fn catch_up_when_due(&mut self) {
-        if self.file.is_settled(self.newest) {
+        if self.is_settled() {
             self.write_at = None;
             return;
         }
         let now = Instant::now();
         if *self.write_at.get_or_insert(now + SEQUENCE_SYNC_INTERVAL) <= now {
-            // If this fails, the file only stays behind. The next vote retries the write and reports the failure.
-            let has_failed = self.catch_up().is_err();
-            if has_failed || self.file.is_settled(self.newest) {
+            // A group that is syncing the file restarts the interval when it is released.
+            let is_in_use = !lock(&self.file).is_synced();
+            // If the write fails, the file only stays behind. The next vote retries the write and reports the failure.
+            if is_in_use || self.write(SequenceFile::catch_up).is_err() || self.is_settled() {
                 self.write_at = None;
             }
         }
@@ -75,64 +74,45 @@ impl Releaser {
 
     /// Settles the sequence file now. The copy of a batch whose sync failed remains, because the next startup needs it.
     pub(super) fn settle(&mut self) -> Result<(), SequenceError> {
-        while !self.file.is_settled(self.newest) {
-            self.catch_up()?;
+        while !self.is_settled() {
+            self.write(SequenceFile::catch_up)?;
         }
         Ok(())
     }
 
-    /// Makes a copy durable in the sequence file. An error ends the replica's life, and so fails the copy's group.
-    pub(super) fn write_copy(&mut self, copy: &BatchCopy) {
-        if copy.sequence <= self.file.current() {
-            return;
-        }
-        self.write_at = None;
-        let begun = Instant::now();
-        match self
-            .file
-            .write_copy(self.newest, copy.sequence, &copy.record)
-        {
-            Ok(()) => self.report_sync(begun),
-            Err(error) => {
-                self.fail(copy.life, &error);
-            }
-        }
-    }
-
-    /// Records in the file that the batch of the newest copy is durable. An error ends the replica's life.
-    pub(super) fn confirm_copy(&mut self, life: u64) {
-        if self.file.has_unconfirmed_copy()
-            && let Err(error) = self.catch_up()
-        {
-            self.fail(life, &error);
-        }
+    fn is_settled(&self) -> bool {
+        lock(&self.file).is_settled(self.newest)
     }
 
     /// Sends the outputs of a group, or fails them.
-    pub(super) fn release(&mut self, (mut group, view): Committed) {
+    pub(super) fn release(&mut self, mut applied: AppliedGroup) {
+        let group = &mut applied.group;
         let number = group.number;
+        if applied.has_copy {
+            self.write_at = None;
+        }
         if group.failed.is_none() {
             self.newest = self.newest.max(group.sequence.sequence().unwrap_or(0));
+            self.file_sequence = self.file_sequence.max(applied.file_sequence);
             self.publish_sequence();
             // If the replica's current life has already failed, for example in the release of an earlier group, fail this group too,
             // although it is durable.
             group.failed = self.shared.progress.failure_of(group.life);
         }
-        if group.failed.is_none()
-            && needs_file(&self.shared, &group)
-            && self.file.current() < self.newest
-        {
+        let lacks_file = needs_file(&self.shared, group) && self.file_sequence < self.newest;
+        if group.failed.is_none() && (lacks_file || applied.must_confirm) {
             self.write_at = None;
-            if let Err(error) = self.catch_up() {
-                group.failed = Some(self.fail(group.life, &error));
+            if let Err(error) = self.write(SequenceFile::cover) {
+                let failure = file_failure(group.life, &error);
+                group.failed = Some(self.shared.progress.fail(failure, &self.shared.mailbox));
             }
         }
         let mut to_self = Vec::new();
         match group.failed.take() {
-            None => self.send_outputs((group, view), &mut to_self),
+            None => self.send_outputs(applied, &mut to_self),
             Some(failure) => {
                 let leaked = self.shared.progress.leaked.load(Ordering::Acquire);
-                group.fail(&failure, leaked);
+                applied.group.fail(&failure, leaked);
             }
         }
         self.shared
@@ -148,49 +128,38 @@ impl Releaser {
         }
     }
 
-    /// Writes the newest durable store sequence to the sequence file.
-    fn catch_up(&mut self) -> Result<(), SequenceError> {
+    /// Writes the newest durable store sequence to the sequence file, with a method that returns after its sync.
+    fn write(
+        &mut self,
+        method: fn(&mut SequenceFile, u64) -> Result<(), SequenceError>,
+    ) -> Result<(), SequenceError> {
         let begun = Instant::now();
-        self.file.catch_up(self.newest)?;
-        self.report_sync(begun);
-        Ok(())
-    }
-
-    fn report_sync(&self, begun: Instant) {
+        let mut file = lock(&self.file);
+        method(&mut file, self.newest)?;
+        self.file_sequence = file.current();
+        drop(file);
         self.publish_sequence();
         self.shared.observer.sequence_synced(begun.elapsed());
+        Ok(())
     }
 
     /// Publishes the store sequence that is durable in both the store and the file. Either can be ahead of the other.
     fn publish_sequence(&self) {
-        let synced = match self.shared.rules.broken(DiskMutant::CopyCountsAsSync) {
-            true => self.file.current(),
-            false => self.file.current().min(self.newest),
-        };
+        let synced = self.file_sequence.min(self.newest);
         self.shared
             .progress
             .sequence
             .store(synced, Ordering::Release);
     }
 
-    fn fail(&self, life: u64, error: &SequenceError) -> Failure {
-        let failure = Failure {
-            life,
-            unapplied_from: None,
-            trouble: DiskTrouble::Failed,
-            cause: error.to_string().into(),
-        };
-        self.shared.progress.fail(failure, &self.shared.mailbox)
-    }
-
-    fn send_outputs(&self, (group, view): Committed, to_self: &mut Vec<Envelope>) {
-        for output in group.outputs {
+    fn send_outputs(&self, applied: AppliedGroup, to_self: &mut Vec<Envelope>) {
+        for output in applied.group.outputs {
             match output {
                 Output::Send { to, envelope } if to == self.shared.node => to_self.push(envelope),
                 Output::Send { to, envelope } => self.shared.outbound.send(to, envelope),
                 Output::Reply { open, result } => open.answer(result),
                 Output::Tip(due) => {
-                    if let Some(view) = &view {
+                    if let Some(view) = &applied.view {
                         due.publish(view);
                     }
                 }

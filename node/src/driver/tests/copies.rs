@@ -123,15 +123,16 @@ fn a_copy_is_confirmed_before_the_next_batch_is_acknowledged() {
     let (watched, pipeline) = Watched::vote_on(Disk::Works);
     let mut without_votes = numbered_group(2);
     without_votes.sequence.advance(2, false, Rules::default());
-    pipeline.hand_over(without_votes).unwrap();
-    for expected in [Seen::FileSynced, Seen::Sent, Seen::FileSynced] {
+    for expected in [Seen::FileSynced, Seen::Sent] {
         assert_eq!(watched.next_event(), expected);
     }
+    pipeline.hand_over(without_votes).unwrap();
+    assert_eq!(watched.next_event(), Seen::FileSynced);
     // Opening the file writes to it, so open an image.
     let dir = watched.fixture.dir.path();
     std::fs::copy(dir.join("sequence"), dir.join("image")).unwrap();
     let image = SequenceFile::open(&dir.join("image")).unwrap();
-    assert_eq!(image.record_to_redo().unwrap(), None);
+    assert!(image.records_to_redo().unwrap().is_empty());
     pipeline.finish();
 }
 
@@ -141,8 +142,8 @@ fn a_failed_sync_sends_no_vote_and_keeps_the_copy_for_the_next_startup() {
     pipeline.finish();
     assert!(watched.seen.try_iter().all(|it| it != Seen::Sent));
     assert_eq!(watched.published(), 0);
-    let record = watched.fixture.sequence().record_to_redo().unwrap();
-    assert_eq!(record.unwrap(), RECORD);
+    let records = watched.fixture.sequence().records_to_redo().unwrap();
+    assert_eq!(records, [RECORD]);
 }
 
 #[test]

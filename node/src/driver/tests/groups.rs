@@ -1,4 +1,4 @@
-//! Tests of the two commit threads, without a driver thread. A *group* is a batch of writes with the messages that wait for its sync. The
+//! Tests of the commit threads, without a driver thread. A *group* is a batch of writes with the messages that wait for its sync. The
 //! threads *commit* a group by applying and syncing its writes, and then *release* it by sending its messages.
 
 use std::sync::mpsc;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::mutant::holds_unless;
 
-/// Commits a batch that sets the store sequence, as the driver commits a vote. Returns the batch's copy.
-fn vote(node: &mut Node, sequence: u64) -> Bytes {
+/// Applies a batch that sets the store sequence, and returns the batch's copy.
+fn apply_vote(node: &Node, sequence: u64) -> Bytes {
     let write = Write {
         family: Family::Meta,
         key: Bytes::from_static(layout::SEQUENCE),
@@ -12,7 +12,12 @@ fn vote(node: &mut Node, sequence: u64) -> Bytes {
     };
     node.store.apply(&[write]).unwrap();
     let bytes_max = node.sequence.record_bytes_max().unwrap();
-    let record = node.store.redo_record(bytes_max).unwrap();
+    node.store.redo_record(bytes_max).unwrap()
+}
+
+/// Commits such a batch as the driver commits a vote, and returns the batch's copy.
+fn vote(node: &mut Node, sequence: u64) -> Bytes {
+    let record = apply_vote(node, sequence);
     node.sequence
         .write_copy(sequence - 1, sequence, &record)
         .unwrap();
@@ -60,6 +65,23 @@ fn a_batch_that_a_power_cut_lost_is_redone_and_its_copy_is_wiped() {
                 && !file.windows(record.len()).any(|it| it == &record[..])
         })
     });
+}
+
+#[test]
+fn all_batches_whose_syncs_overlapped_are_redone() {
+    let fixture = Fixture::new();
+    lose_batches(&fixture, |node| {
+        let record = apply_vote(node, 2);
+        node.sequence.write_copy(1, 2, &record).unwrap();
+        for sequence in [3, 4] {
+            let record = apply_vote(node, sequence);
+            let sync = node.sequence.extend_chain(sequence, &record).unwrap();
+            sync.unwrap().run().unwrap();
+        }
+    });
+    let node = fixture.open().unwrap();
+    assert!(!node.opened.lost);
+    assert_eq!(node.replica.store_sequence(), 4);
 }
 
 #[test]

@@ -1,17 +1,20 @@
-//! A copy slot of the sequence file: a store sequence, and the store's record of the batch that reaches that sequence.
+//! A copy slot of the sequence file, which holds a *chain*: the copies of consecutive batches. A copy is a store sequence, and the store's
+//! record of the batch that reaches that sequence.
 //!
 //! ```text
-//! checksum u64 LE | sequence u64 LE | length u32 LE | record | zeros
+//! slot:  copies | zeros
+//! copy:  checksum u64 LE | sequence u64 LE | length u32 LE | record
 //! ```
 //!
-//! The checksum is the xxh3-64 of the sequence, the length and the record, so a torn slot has neither a sequence nor a record. The
-//! format in the plain slots also applies to the copy slots. No function here syncs.
+//! The checksum is the xxh3-64 of the sequence, the length and the record. Its seed is the sequence of the previous copy, or 0, so a
+//! torn write cannot join the parts of two chains. A chain ends before its first invalid copy. The format in the plain slots also applies
+//! to the copy slots. No function here syncs.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The size of a slot, which bounds the bytes that a batch writes twice. It is a whole number of disk blocks.
 pub(super) const SLOT_BYTES: usize = 64 << 10;
@@ -36,9 +39,11 @@ impl CopySlot {
     pub(super) fn read(file: &File, at: u64) -> io::Result<CopySlot> {
         let present = file.metadata()?.len().saturating_sub(at);
         let bytes = read_bytes(file, at, present.min(SLOT_BYTES as u64) as usize)?;
-        let (sequence, valid) = decode(&bytes).map_or((0, 0), |(sequence, record)| {
-            (sequence, HEADER_BYTES + record.len())
-        });
+        let (mut sequence, mut valid) = (0, 0);
+        for (reached, record) in chain(&bytes) {
+            sequence = reached;
+            valid += HEADER_BYTES + record.len();
+        }
         let nonzero = bytes
             .iter()
             .rposition(|byte| *byte != 0)
@@ -50,15 +55,15 @@ impl CopySlot {
         })
     }
 
-    /// The slot's sequence, or 0 if the slot is empty or torn.
+    /// The sequence of the last copy, or 0 if the slot has no valid copy.
     pub(super) fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// The slot's record, unless the slot is empty or torn.
-    pub(super) fn record(&self, file: &File) -> io::Result<Option<Vec<u8>>> {
+    /// The records of the chain, oldest first.
+    pub(super) fn records(&self, file: &File) -> io::Result<Vec<Vec<u8>>> {
         let bytes = read_bytes(file, self.at, self.used)?;
-        Ok(decode(&bytes).map(|(_, record)| record.to_vec()))
+        Ok(chain(&bytes).map(|(_, record)| record.to_vec()).collect())
     }
 
     /// Whether the slot has contents that are not needed once a plain slot holds `plain`.
@@ -71,12 +76,24 @@ impl CopySlot {
         if record.len() > RECORD_BYTES_MAX {
             return Err(io::Error::other("the copy of a batch exceeds its slot"));
         }
-        let mut bytes = encode(sequence, record);
+        let mut bytes = encode(0, sequence, record);
         let used = bytes.len();
         bytes.resize(used.max(self.used), 0);
         file.write_all_at(&bytes, self.at)?;
         (self.sequence, self.used) = (sequence, used);
         Ok(())
+    }
+
+    /// Adds a copy to the chain that [`Self::write`] has begun. Returns `false` if the copy does not fit.
+    pub(super) fn append(&mut self, file: &File, sequence: u64, record: &[u8]) -> io::Result<bool> {
+        if self.used + record.len() > RECORD_BYTES_MAX {
+            return Ok(false);
+        }
+        let bytes = encode(self.sequence, sequence, record);
+        file.write_all_at(&bytes, self.at + self.used as u64)?;
+        self.sequence = sequence;
+        self.used += bytes.len();
+        Ok(true)
     }
 
     /// Writes the same contents again, so that the next sync includes them.
@@ -98,23 +115,34 @@ fn read_bytes(file: &File, at: u64, length: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn encode(sequence: u64, record: &[u8]) -> Vec<u8> {
+fn encode(previous: u64, sequence: u64, record: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + record.len());
     bytes.extend_from_slice(&[0; CHECKSUM_BYTES]);
     bytes.extend_from_slice(&sequence.to_le_bytes());
     bytes.extend_from_slice(&(record.len() as u32).to_le_bytes());
     bytes.extend_from_slice(record);
-    let checksum = xxh3_64(&bytes[CHECKSUM_BYTES..]);
+    let checksum = xxh3_64_with_seed(&bytes[CHECKSUM_BYTES..], previous);
     bytes[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
+/// The sequence and the record of each valid copy in a slot.
+fn chain(mut bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let mut previous = 0;
+    std::iter::from_fn(move || {
+        let (sequence, record) = decode(previous, bytes)?;
+        previous = sequence;
+        bytes = &bytes[HEADER_BYTES + record.len()..];
+        Some((sequence, record))
+    })
+}
+
+fn decode(previous: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     let (checksum, rest) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
     let (sequence, rest) = rest.split_first_chunk::<8>()?;
     let (length, rest) = rest.split_first_chunk::<4>()?;
     let record = rest.get(..u32::from_le_bytes(*length) as usize)?;
     let covered = &bytes[CHECKSUM_BYTES..HEADER_BYTES + record.len()];
-    (xxh3_64(covered) == u64::from_le_bytes(*checksum))
+    (xxh3_64_with_seed(covered, previous) == u64::from_le_bytes(*checksum))
         .then_some((u64::from_le_bytes(*sequence), record))
 }

@@ -115,11 +115,11 @@ fn only_the_newest_copy_is_redone_and_only_until_a_plain_slot_reaches_it() {
         file.write_copy(sequence - 1, sequence, record).unwrap();
         let read = SequenceFile::open(&path).unwrap();
         assert_eq!((read.plain, read.current()), (sequence - 1, sequence));
-        assert_eq!(read.record_to_redo().unwrap().unwrap(), record);
+        assert_eq!(read.records_to_redo().unwrap(), [record]);
     }
     file.catch_up(4).unwrap();
     let read = SequenceFile::open(&path).unwrap();
-    assert_eq!(read.record_to_redo().unwrap(), None);
+    assert!(read.records_to_redo().unwrap().is_empty());
 }
 
 #[test]
@@ -141,7 +141,10 @@ fn destroying_every_byte_that_a_sync_changes_leaves_the_previous_sequence() {
     for (durable, copied) in steps {
         let (before, previous) = (fs::read(&path).unwrap(), file.current());
         match copied {
-            Some(sequence) => file.write_copy(durable, sequence, b"batch").unwrap(),
+            Some(sequence) => assert_eq!(
+                file.write_copy(durable, sequence, b"batch").unwrap(),
+                sequence
+            ),
             None => file.catch_up(durable).unwrap(),
         }
         let pairs = before.into_iter().zip(fs::read(&path).unwrap());
@@ -163,10 +166,59 @@ fn a_torn_copy_is_ignored_and_wiped_at_startup() {
         let slot = COPIES_AT + file.newest_copy() * copy::SLOT_BYTES;
         flip(&path, slot as u64 + byte);
         let mut read = SequenceFile::open(&path).unwrap();
-        assert_eq!((read.current(), read.record_to_redo().unwrap()), (1, None));
+        assert_eq!(read.current(), 1);
+        assert!(read.records_to_redo().unwrap().is_empty());
         read.reset_copies().unwrap();
         assert!(!contains(&path, b"secret"));
     }
+}
+
+/// Writes a chain with a copy for each sequence, and then syncs all copies.
+fn write_chain(file: &mut SequenceFile, sequences: [u64; 3]) {
+    let [first, later @ ..] = sequences;
+    let mut syncs = vec![file.begin_chain(first - 1, first, &[first as u8; 100])];
+    syncs.extend(later.map(|it| file.extend_chain(it, &[it as u8; 100])));
+    for (sync, sequence) in syncs.into_iter().zip(sequences) {
+        assert_eq!(sync.unwrap().unwrap().run().unwrap(), sequence);
+    }
+}
+
+#[test]
+fn a_chain_ends_before_the_first_copy_that_a_power_cut_lost() {
+    const COPY_BYTES: usize = 120;
+    let (dir, path, mut file) = created(1);
+    write_chain(&mut file, [2, 3, 4]);
+    write_chain(&mut file, [5, 6, 7]);
+    let before = fs::read(&path).unwrap();
+    // This chain overwrites the first chain, whose copies have the same positions.
+    write_chain(&mut file, [8, 9, 10]);
+    let slot = COPIES_AT + file.newest_copy() * copy::SLOT_BYTES;
+    for (lost, expected) in [(0, &[5, 6, 7][..]), (1, &[8][..]), (2, &[8, 9][..])] {
+        let mut torn = fs::read(&path).unwrap();
+        let bytes = slot + lost * COPY_BYTES..slot + (lost + 1) * COPY_BYTES;
+        torn[bytes.clone()].copy_from_slice(&before[bytes]);
+        // The power cut also loses the plain slot, which would confirm the second chain.
+        torn[..COPIES_AT].copy_from_slice(&before[..COPIES_AT]);
+        fs::write(dir.path().join("torn"), torn).unwrap();
+        let read = SequenceFile::open(&dir.path().join("torn")).unwrap();
+        let records = read.records_to_redo().unwrap();
+        let redone: Vec<u64> = records.iter().map(|it| u64::from(it[0])).collect();
+        assert_eq!(redone, expected);
+        assert_eq!(Some(&read.current()), expected.last());
+    }
+}
+
+#[test]
+fn a_chain_is_not_extended_beyond_its_slot_or_after_its_confirmation() {
+    let (_dir, path, mut file) = created(1);
+    let longest = vec![1; file.record_bytes_max().unwrap()];
+    file.write_copy(1, 2, b"a secret").unwrap();
+    assert!(file.extend_chain(3, &longest).unwrap().is_none());
+    assert!(file.extend_chain(3, b"another secret").unwrap().is_some());
+    file.catch_up(3).unwrap();
+    assert!(file.extend_chain(4, b"short").unwrap().is_none());
+    file.catch_up(3).unwrap();
+    assert!(!contains(&path, b"secret"));
 }
 
 #[test]

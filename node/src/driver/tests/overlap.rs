@@ -1,0 +1,179 @@
+//! Tests of the commit threads with a slow store, each of whose syncs ends only when the test says so.
+
+use std::sync::mpsc;
+
+use super::groups::{numbered_group, shared};
+use super::*;
+use crate::driver::group::Group;
+use crate::limits::{OVERLAP_EVENTS_MAX, SYNCS_IN_FLIGHT_MAX};
+use crate::mutant::{DiskMutant, holds_unless};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Reports the end of each sync.
+struct Probe {
+    store_syncs: mpsc::Sender<()>,
+    file_syncs: mpsc::Sender<()>,
+}
+
+impl Observer for Probe {
+    fn note(&self, _note: Note) {}
+
+    fn group(&self, _group: &GroupStats) {
+        let _ = self.store_syncs.send(());
+    }
+
+    fn sequence_synced(&self, _took: Duration) {
+        let _ = self.file_syncs.send(());
+    }
+
+    fn condition(&self, _condition: &Condition) {}
+}
+
+struct SlowDisk {
+    fixture: Fixture,
+    progress: Arc<GroupProgress>,
+    begun: mpsc::Receiver<HeldSync>,
+    store_syncs: mpsc::Receiver<()>,
+    file_syncs: mpsc::Receiver<()>,
+}
+
+fn group(number: u64, has_votes: bool) -> Group {
+    let mut group = numbered_group(number);
+    group.sequence.advance(number, has_votes, Rules::default());
+    group
+}
+
+impl SlowDisk {
+    fn start() -> (SlowDisk, Pipeline) {
+        let fixture = Fixture::new();
+        let (held, begun) = mpsc::channel();
+        *fixture.store.held_syncs.lock().unwrap() = Some(held);
+        *fixture.store.record.lock().unwrap() = Some(Bytes::from_static(b"copy"));
+        let (store_synced, store_syncs) = mpsc::channel();
+        let (file_synced, file_syncs) = mpsc::channel();
+        let probe = Arc::new(Probe {
+            store_syncs: store_synced,
+            file_syncs: file_synced,
+        });
+        let around = PipelineShared {
+            rules: DiskRules::of_process(),
+            ..shared(&fixture, fixture.sent.clone(), probe)
+        };
+        let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
+        let disk = SlowDisk {
+            fixture,
+            progress: around.progress,
+            begun,
+            store_syncs,
+            file_syncs,
+        };
+        (disk, pipeline)
+    }
+
+    /// Hands over a group, and waits until its sync of the store has begun.
+    fn begin(&self, pipeline: &Pipeline, group: Group) -> HeldSync {
+        pipeline.hand_over(group).unwrap();
+        self.begun.recv_timeout(PATIENCE).unwrap()
+    }
+
+    /// Lets a sync of the store succeed, and waits until the pipeline has recorded that.
+    fn end(&self, sync: &HeldSync) {
+        sync.send(true).unwrap();
+        self.store_syncs.recv_timeout(PATIENCE).unwrap();
+    }
+
+    fn wait_for_file_syncs(&self, count: usize) {
+        for _ in 0..count {
+            self.file_syncs.recv_timeout(PATIENCE).unwrap();
+        }
+    }
+
+    /// The numbers of the groups whose messages have been sent.
+    fn sent(&self) -> Vec<u64> {
+        let sent = self.fixture.sent.0.borrow();
+        sent.iter().map(|it| it.store_sequence).collect()
+    }
+}
+
+#[test]
+fn syncs_overlap_up_to_the_limit_and_groups_are_released_in_order() {
+    let (disk, pipeline) = SlowDisk::start();
+    let numbers: Vec<u64> = (1..=SYNCS_IN_FLIGHT_MAX as u64).collect();
+    let begin = |number: &u64| disk.begin(&pipeline, group(*number, *number == 1));
+    let syncs: Vec<HeldSync> = numbers.iter().map(begin).collect();
+    assert!(!pipeline.can_overlap(&group(SYNCS_IN_FLIGHT_MAX as u64 + 1, true)));
+    disk.wait_for_file_syncs(numbers.len());
+    for sync in syncs.iter().rev() {
+        assert_eq!(disk.progress.durable.load(Ordering::Acquire), 0);
+        disk.end(sync);
+    }
+    pipeline.finish();
+    assert_eq!(disk.sent(), numbers);
+    let published = disk.progress.sequence.load(Ordering::Acquire);
+    assert_eq!(Some(&published), numbers.last());
+}
+
+#[test]
+fn a_group_fails_if_an_earlier_sync_fails_after_its_own_sync_has_succeeded() {
+    holds_unless(DiskMutant::LaterSyncTrusted, || {
+        let (disk, pipeline) = SlowDisk::start();
+        let first = disk.begin(&pipeline, group(1, true));
+        let second = disk.begin(&pipeline, group(2, true));
+        disk.wait_for_file_syncs(2);
+        disk.end(&second);
+        first.send(false).unwrap();
+        pipeline.finish();
+        let copies = disk.fixture.sequence().records_to_redo().unwrap();
+        disk.sent().is_empty() && copies.len() == 2
+    });
+}
+
+#[test]
+fn a_full_disk_rejects_a_batch_without_losing_the_batch_that_is_being_synced() {
+    let (disk, pipeline) = SlowDisk::start();
+    let first = disk.begin(&pipeline, group(1, true));
+    disk.fixture.store.set(Disk::Full(0));
+    pipeline.hand_over(group(2, true)).unwrap();
+    disk.end(&first);
+    pipeline.finish();
+    assert_eq!(disk.progress.durable.load(Ordering::Acquire), 1);
+    assert!(!disk.sent().contains(&2));
+    assert_eq!(disk.fixture.sequence().current(), 1);
+}
+
+#[test]
+fn an_overlapping_batch_without_a_copy_waits_for_the_sequence_file() {
+    let (disk, pipeline) = SlowDisk::start();
+    let first = disk.begin(&pipeline, group(1, true));
+    *disk.fixture.store.record.lock().unwrap() = None;
+    let second = disk.begin(&pipeline, group(2, false));
+    assert!(!pipeline.can_overlap(&group(3, true)));
+    let mut sent = disk.fixture.sent.0.subscribe();
+    disk.end(&first);
+    disk.end(&second);
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    let both = async { sent.wait_for(|it| it.len() == 2).await.is_ok() };
+    assert!(runtime.unwrap().block_on(both));
+    assert_eq!(disk.progress.sequence.load(Ordering::Acquire), 2);
+    pipeline.finish();
+}
+
+#[test]
+fn syncs_overlap_only_for_small_groups_after_a_vote() {
+    let (small, large) = (OVERLAP_EVENTS_MAX, OVERLAP_EVENTS_MAX + 1);
+    for (has_votes, running_events, waiting_events, can_overlap) in [
+        (true, small, small, true),
+        (false, small, small, false),
+        (true, large, small, false),
+        (true, small, large, false),
+    ] {
+        let (disk, pipeline) = SlowDisk::start();
+        let (mut running, mut waiting) = (group(1, has_votes), group(2, false));
+        (running.events, waiting.events) = (running_events, waiting_events);
+        let sync = disk.begin(&pipeline, running);
+        assert_eq!(pipeline.can_overlap(&waiting), can_overlap);
+        disk.end(&sync);
+        pipeline.finish();
+    }
+}
