@@ -240,6 +240,19 @@ impl Alone {
 }
 
 #[test]
+fn a_finished_strong_read_leaves_no_timer() {
+    let has_timer = |alone: &Alone| {
+        let timers = inspection::timers(&alone.replica);
+        timers.iter().any(|it| it.starts_with("Read"))
+    };
+    let mut alone = Alone::new();
+    let read = alone.ask(Level::Strong, Command::Get(row(REGISTERS, "key")));
+    assert!(has_timer(&alone));
+    alone.outcome(read).unwrap();
+    assert!(!has_timer(&alone));
+}
+
+#[test]
 fn a_strong_read_that_absorbs_a_write_in_a_single_region_reports_no_wan_round_trip() {
     let mut alone = Alone::new();
     let visits = row(COUNTERS, "visits");

@@ -188,10 +188,11 @@ impl Replica {
         let (row, attempts) = (read.row.clone(), read.attempts);
         let now = turn.now.monotonic;
         let until = now + self.attempt_timeout(now, row.shard(), attempts);
-        self.set_timer(until, Timer::Read(round));
         if let Some(read) = self.strong.reads.get_mut(&round) {
-            read.until = until;
+            let earlier = std::mem::replace(&mut read.until, until);
+            self.timers.remove(&(earlier, Timer::Read(round)));
         }
+        self.set_timer(until, Timer::Read(round));
         let vote = self.vote(&row, round);
         let held = self.shards.get(&row.shard());
         let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
@@ -236,8 +237,15 @@ impl Replica {
         }
     }
 
+    /// Removes a round and its timer, which would wake the node needlessly.
+    fn end_read_round(&mut self, round: u64) -> Option<StrongRead> {
+        let read = self.strong.reads.remove(&round)?;
+        self.timers.remove(&(read.until, Timer::Read(round)));
+        Some(read)
+    }
+
     fn propose_read(&mut self, turn: &mut Turn<'_>, round: u64) {
-        let Some(read) = self.strong.reads.remove(&round) else {
+        let Some(read) = self.end_read_round(round) else {
             return;
         };
         if let Some(job) = self.jobs.get_mut(&read.job) {
@@ -271,7 +279,7 @@ impl Replica {
             self.restart_read(turn, round);
             return;
         }
-        let Some(read) = self.strong.reads.remove(&round) else {
+        let Some(read) = self.end_read_round(round) else {
             return;
         };
         match record {
@@ -365,7 +373,7 @@ impl Replica {
     }
 
     fn restart_read(&mut self, turn: &mut Turn<'_>, round: u64) {
-        if let Some(read) = self.strong.reads.remove(&round)
+        if let Some(read) = self.end_read_round(round)
             && let Some(job) = self.jobs.get_mut(&read.job)
         {
             job.round_trips = job.round_trips.saturating_add(read.round_trips);
@@ -398,7 +406,7 @@ impl Replica {
             .collect();
         let taken = rounds
             .iter()
-            .filter_map(|round| self.strong.reads.remove(round));
+            .filter_map(|round| self.end_read_round(*round));
         taken.map(|read| read.job).collect()
     }
 }
