@@ -30,12 +30,13 @@
 //! 5. `usage.rs`: error messages for invalid command lines.
 //! 6. `version.rs`: the text of `hansa --version`.
 
-#![forbid(unsafe_code)]
 #![deny(
     clippy::print_stderr,
     reason = "`eprintln!` panics if it cannot write; use `output::note`"
 )]
 
+#[cfg(feature = "jemalloc")]
+mod allocator;
 mod args;
 mod commands;
 mod connect;
@@ -62,11 +63,6 @@ use crate::connect::context;
 use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output;
-
-/// Durable puts use less CPU time with jemalloc than with glibc's allocator, and its background threads return freed memory to the system.
-#[cfg(feature = "jemalloc")]
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let cli = match Cli::read() {
