@@ -8164,7 +8164,7 @@ pub struct PeerLoss {
 /// One frame on a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10, 11")]
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10, 11, 12, 13")]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -8189,6 +8189,13 @@ pub mod peer_frame {
         /// A protocol message whose strong value has many request IDs. Sent only from format 3 on.
         #[prost(message, tag = "11")]
         EnvelopeWithRequestIds(super::PeerEnvelopeWithRequestIds),
+        /// A page of a shard's rows. Sent only from format 5 on.
+        #[prost(message, tag = "12")]
+        PackedRows(super::PeerPackedRows),
+        /// Several small messages of log replication, in the encoding that `node/src/wire/packed.rs` defines. Sent only
+        /// from format 5 on.
+        #[prost(bytes, tag = "13")]
+        Packed(::prost::bytes::Bytes),
     }
 }
 /// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
@@ -8205,6 +8212,22 @@ pub struct PeerEnvelopeWithRequestIds {
     /// The table, as its difference from the last table that this stream carried for the same row.
     #[prost(bytes = "bytes", tag = "2")]
     pub difference: ::prost::bytes::Bytes,
+}
+/// A snapshot message whose rows are sent as one run of bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerPackedRows {
+    /// The message, without its rows.
+    #[prost(message, optional, tag = "1")]
+    pub envelope: ::core::option::Option<Envelope>,
+    /// The storage key and the record of each row in key order, each preceded by its length as a varint.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub run: ::prost::bytes::Bytes,
+    /// If `run` is compressed as one LZ4 block, its length before compression. Otherwise 0.
+    #[prost(uint64, tag = "3")]
+    pub uncompressed_bytes: u64,
+    /// The XXH3 hash of the run before compression.
+    #[prost(fixed64, tag = "4")]
+    pub checksum: u64,
 }
 /// The state of a node's access rules and audit log. A node that never sends this message does not support
 /// access rules.
