@@ -30,13 +30,17 @@ const FIRST_READ_BYTES: u64 = 32 << 10;
 /// The most bytes of each later read. A scan holds that much memory for each run.
 const READ_BYTES_MAX: u64 = 128 << 10;
 
+/// The records that a scan takes from a table before it may read ahead. Merging looks two records ahead, so a scan for one row takes three.
+const RECORDS_MIN: usize = 3;
+
 pub(super) type Writes<'a> = Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + 'a>;
 
 /// All writes of a table to a range of keys. A descending scan returns the writes to one key from the oldest to the newest.
 pub(super) struct TableScan<'a> {
     writes: Writes<'a>,
-    /// The reader that takes over after `bytes_left` more bytes of records.
+    /// The reader that takes over after at least `records_left` more records and `bytes_left` more bytes.
     reader: Option<Reader<'a>>,
+    records_left: usize,
     bytes_left: usize,
 }
 
@@ -68,6 +72,7 @@ impl<'a> TableScan<'a> {
         TableScan {
             writes: Box::new(order.arrange(table.range((from, to)))),
             reader: has_small_index.then_some(reader),
+            records_left: RECORDS_MIN,
             bytes_left: block_bytes(family) as usize / 2,
         }
     }
@@ -80,9 +85,11 @@ impl Iterator for TableScan<'_> {
         let next = self.writes.next()?;
         if let Ok(write) = &next {
             let bytes = write.key.user_key.len() + write.value.len();
+            self.records_left = self.records_left.saturating_sub(1);
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
             // The reader loads this record's block again, and the block of a large record may not be cached.
-            if self.bytes_left == 0
+            if self.records_left == 0
+                && self.bytes_left == 0
                 && (bytes as u64) < FIRST_READ_BYTES
                 && let Some(reader) = self.reader.take()
             {

@@ -133,6 +133,30 @@ fn a_scan_has_read_all_of_100_rows_when_it_reaches_the_middle() {
 }
 
 #[test]
+fn a_scan_for_one_row_does_not_read_ahead() {
+    for (order, len) in [(Order::Ascending, 1100), (Order::Descending, 5000)] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let rows = (0..20_u8).map(|it| put(Family::Data, vec![it], vec![it; len]));
+        write(&store, &rows.collect::<Vec<_>>());
+        store.db.flush().unwrap();
+        let tree = store.db.tree(Family::Data);
+        let version = tree.current_version();
+        let table = version.iter_tables().next().unwrap();
+        let (id, index) = ((tree.id(), table.id()).into(), table.regions.tli.offset());
+        for flow in [ControlFlow::Break(()), ControlFlow::Continue(())] {
+            let mut visit = |_: &[u8], _: Bytes| flow;
+            store
+                .scan(Family::Data, &[], None, order, &mut visit)
+                .unwrap();
+            // Only reading ahead loads the top-level index into the block cache.
+            let has_read_ahead = store.db.cache.get_block(id, index).is_some();
+            assert_eq!(has_read_ahead, flow.is_continue(), "{order:?}");
+        }
+    }
+}
+
+#[test]
 fn a_scan_verifies_and_caches_only_the_blocks_that_it_reaches() {
     let (_dir, store, path) = store_of_one_table();
     edit(&path, |it| {
