@@ -208,7 +208,8 @@ pub trait Store: View + 'static {
     }
 
     /// A copy of the batch that was applied last, for [`Store::redo`]. It is encrypted like the store. Returns `None` if the copy would
-    /// exceed `bytes_max`, if the batch is already synced, or if the engine or the stored format does not support copies.
+    /// exceed `bytes_max`, if the batch is already synced, if an earlier batch is neither synced nor copied, or if the engine or the stored
+    /// format does not support copies.
     #[doc(hidden)]
     fn redo_record(&self, _bytes_max: usize) -> Option<Bytes> {
         None

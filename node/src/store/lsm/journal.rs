@@ -42,6 +42,8 @@ pub(super) struct Journal {
     file: File,
     /// Counts the durable batches.
     syncer: Arc<Syncer>,
+    /// The number of the last batch that [`Self::redo_record`] has copied, or 0.
+    copied: u64,
     len: u64,
     file_len: u64,
     /// The last frame.
@@ -91,6 +93,7 @@ impl Journal {
             batches,
             file: File::options().write(true).open(&path).map_err(writing())?,
             syncer: Arc::new(Syncer::open(&path, batches).map_err(writing())?),
+            copied: 0,
             len,
             file_len: len,
             frame: Vec::new(),
@@ -216,14 +219,19 @@ impl Journal {
         (u128::from(self.id.store) << 64 | u128::from(batch)).to_le_bytes()
     }
 
-    /// A copy of the last batch, if it is not synced.
-    pub(super) fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
+    /// A copy of the last batch, if it is not synced and each earlier batch is synced or copied. Startup could not apply the copy after
+    /// losing an earlier batch, and would report a truncated store.
+    pub(super) fn redo_record(&mut self, bytes_max: usize) -> Option<Bytes> {
         let body = self
             .frame
             .get(FRAME_HEAD..self.frame.len().checked_sub(FRAME_TAIL)?)?;
         let prefix = self.redo_prefix(self.batches);
-        (!self.is_synced() && prefix.len() + body.len() <= bytes_max)
-            .then(|| [&prefix, body].concat().into())
+        let follows_gap = self.syncer.synced().max(self.copied) + 1 < self.batches;
+        if self.is_synced() || follows_gap || prefix.len() + body.len() > bytes_max {
+            return None;
+        }
+        self.copied = self.batches;
+        Some([&prefix, body].concat().into())
     }
 
     /// The batch in a redo record, if it is the next batch of this journal.

@@ -272,6 +272,26 @@ fn a_redo_record_applies_only_directly_after_its_previous_batch() {
 }
 
 #[test]
+fn a_batch_has_no_redo_record_while_an_earlier_batch_is_neither_synced_nor_copied() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let write = || apply(&store, &[put(Family::Data, "key", "value")]);
+    for copies_before in 0..3 {
+        for _ in 0..copies_before {
+            write();
+            assert!(store.redo_record(1000).is_some());
+        }
+        // Maintenance applies this batch, without a sync or a copy.
+        write();
+        for _ in 0..2 {
+            write();
+            assert_eq!(store.redo_record(1000), None);
+        }
+        store.sync().unwrap();
+    }
+}
+
+#[test]
 fn closing_flushes_only_a_long_journal() {
     let dir = tempfile::tempdir().unwrap();
     for (bytes, is_flushed) in [(2 << 20, true), (100, false)] {
