@@ -144,6 +144,42 @@ fn every_flipped_bit_of_a_segment_is_damage() {
 }
 
 #[test]
+fn a_power_cut_may_lose_any_sectors_of_several_unsynced_frames() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let mut ends = Vec::new();
+    for number in 0..4_u8 {
+        apply(
+            &store,
+            &[put(Family::Data, vec![number], noise(number.into(), 700))],
+        );
+        ends.push(lock(&store.db.journal).len() as usize);
+        if number == 0 {
+            store.sync().unwrap();
+        }
+    }
+    let (id, synced, end) = (lock(&store.db.journal).id, ends[0], ends[3]);
+    let content = fs::read(segment_path(&dir, 1)).unwrap()[..end].to_vec();
+    let sectors = synced / SECTOR..end.div_ceil(SECTOR);
+    for missing in 1..(1_u32 << sectors.len()) {
+        let (mut torn, mut first_gap) = (content.clone(), end);
+        for (bit, sector) in sectors.clone().enumerate() {
+            if missing & (1 << bit) != 0 {
+                let from = synced.max(sector * SECTOR);
+                torn[from..end.min((sector + 1) * SECTOR)].fill(0);
+                first_gap = first_gap.min(from);
+            }
+        }
+        let intact = ends.iter().filter(|it| **it <= first_gap).count();
+        assert_eq!(
+            id.frames(&torn).map(|it| it.len()),
+            Ok(intact),
+            "{missing:b}"
+        );
+    }
+}
+
+#[test]
 fn a_missing_sector_is_a_torn_write_only_in_the_last_frame() {
     // With the first size, the header of the last frame crosses a sector boundary.
     for (bytes, crosses) in [(1492, true), (1300, false)] {
