@@ -177,8 +177,8 @@ struct Stages {
     applier: Mutex<Applier>,
     queues: Mutex<Queues>,
     has_work: Condvar,
-    /// Wakes the *spare* threads, which only overlapping syncs need. They sleep until then, so that a fast disk keeps using the same two
-    /// threads and their caches.
+    /// Wakes the *spare* threads, which only overlapping syncs need. They sleep while no chain is open, so that a fast disk keeps using the
+    /// same two threads and their caches.
     needs_spares: Condvar,
 }
 
@@ -187,7 +187,6 @@ struct Queues {
     is_applying: bool,
     /// [`Applier::is_chain_open`], as of the last applied group.
     is_chain_open: bool,
-    needs_spares: bool,
     syncing: VecDeque<SyncingGroup>,
     /// The syncs of the sequence file that wait for a thread.
     file_syncs: VecDeque<(GroupId, FileSync)>,
@@ -227,7 +226,6 @@ impl Pipeline {
             to_apply: VecDeque::new(),
             is_applying: false,
             is_chain_open: false,
-            needs_spares: false,
             syncing: VecDeque::new(),
             file_syncs: VecDeque::new(),
             durable_sequence: newest,
@@ -326,9 +324,7 @@ impl Stages {
     /// finds nothing to do.
     fn run(&self, is_spare: bool) {
         let _exit = BreakOnEarlyExit(self);
-        let sleeps = |it: &mut Queues| is_spare && !it.needs_spares && !it.is_closed;
-        let waited = self.needs_spares.wait_while(lock(&self.queues), sleeps);
-        let mut queues = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut queues = lock(&self.queues);
         while !self.shared.progress.is_broken() && !self.shared.progress.is_abandoned() {
             let write_at = queues.releaser.as_ref().and_then(Releaser::write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
@@ -354,6 +350,13 @@ impl Stages {
                 queues = self.apply_and_sync(group, durable);
             } else if queues.is_closed {
                 return;
+            } else if is_spare && !queues.is_chain_open {
+                if left.is_some() {
+                    // The other threads may be waiting without this timeout.
+                    self.has_work.notify_one();
+                }
+                let waited = self.needs_spares.wait(queues);
+                queues = waited.unwrap_or_else(PoisonError::into_inner);
             } else if let Some(left) = left {
                 let waited = self.has_work.wait_timeout(queues, left);
                 queues = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -380,9 +383,9 @@ impl Stages {
 
         let mut queues = lock(&self.queues);
         queues.is_applying = false;
-        queues.is_chain_open = is_chain_open;
+        let was_chain_open = std::mem::replace(&mut queues.is_chain_open, is_chain_open);
         if is_chain_open {
-            if !std::mem::replace(&mut queues.needs_spares, true) {
+            if !was_chain_open {
                 self.needs_spares.notify_all();
             }
             self.shared.mailbox.report_commit();

@@ -2,6 +2,8 @@
 
 use std::sync::mpsc;
 
+use hansa_test_support::wait_until;
+
 use super::groups::{numbered_group, shared};
 use super::*;
 use crate::driver::group::Group;
@@ -176,4 +178,32 @@ fn syncs_overlap_only_for_small_groups_after_a_vote() {
         disk.end(&sync);
         pipeline.finish();
     }
+}
+
+#[test]
+fn spare_threads_serve_each_new_chain_and_its_copies_are_wiped_after_they_sleep() {
+    let (disk, pipeline) = SlowDisk::start();
+    let path = disk.fixture.dir.path().join("sequence");
+    for first in [1, 4] {
+        let mut groups = [first, first + 1, first + 2].map(|it| group(it, true));
+        // A large group ends the chain, but it starts only after the earlier groups.
+        groups[2].events = OVERLAP_EVENTS_MAX + 1;
+        let [opening, overlapping, large] = groups;
+        let syncs = [opening, overlapping].map(|it| disk.begin(&pipeline, it));
+        // Two threads are in syncs of the store, so the second copy needs a spare thread.
+        disk.wait_for_file_syncs(2);
+        for sync in &syncs {
+            disk.end(sync);
+        }
+        disk.end(&disk.begin(&pipeline, large));
+        wait_until(|| {
+            let file = std::fs::read(&path).unwrap();
+            match file.windows(4).any(|it| it == b"copy") {
+                true => Err("a copy is not wiped".to_owned()),
+                false => Ok(()),
+            }
+        });
+        while disk.file_syncs.try_recv().is_ok() {}
+    }
+    pipeline.finish();
 }
