@@ -326,7 +326,10 @@ impl Stages {
         let _exit = BreakOnEarlyExit(self);
         let mut queues = lock(&self.queues);
         while !self.shared.progress.is_broken() && !self.shared.progress.is_abandoned() {
-            let write_at = queues.releaser.as_ref().and_then(Releaser::write_at);
+            // The apply stage may be waiting for the file's lock, and must get it before the second sync of a wipe. The release of that
+            // group checks the timer again.
+            let releaser = queues.releaser.as_ref().filter(|_| !queues.is_applying);
+            let write_at = releaser.and_then(Releaser::write_at);
             let left = write_at.map(|it| it.saturating_duration_since(Instant::now()));
             let can_release = !queues.to_release.is_empty() || left.is_some_and(|it| it.is_zero());
             if let Some((id, sync)) = queues.file_syncs.pop_front() {
