@@ -96,8 +96,9 @@ impl Releaser {
             self.file_sequence = self.file_sequence.max(applied.file_sequence);
             self.publish_sequence();
             // If the replica's current life has already failed, for example in the release of an earlier group, fail this group too,
-            // although it is durable.
-            group.failed = self.shared.progress.failure_of(group.life);
+            // although it is durable. The exception is a full disk that has rejected only a later group.
+            let failure = self.shared.progress.failure_of(group.life);
+            group.failed = failure.filter(|it| it.unapplied_from.is_none_or(|from| from <= number));
         }
         let lacks_file = needs_file(&self.shared, group) && self.file_sequence < self.newest;
         if group.failed.is_none() && (lacks_file || applied.must_confirm) {

@@ -137,10 +137,11 @@ fn a_full_disk_rejects_a_batch_without_losing_the_batch_that_is_being_synced() {
     let first = disk.begin(&pipeline, group(1, true));
     disk.fixture.store.set(Disk::Full(0));
     pipeline.hand_over(group(2, true)).unwrap();
+    disk.wait_for_file_syncs(1);
     disk.end(&first);
     pipeline.finish();
     assert_eq!(disk.progress.durable.load(Ordering::Acquire), 1);
-    assert!(!disk.sent().contains(&2));
+    assert_eq!(disk.sent(), [1]);
     assert_eq!(disk.fixture.sequence().current(), 1);
 }
 
