@@ -386,6 +386,10 @@ impl Stages {
 
         let mut queues = lock(&self.queues);
         queues.is_applying = false;
+        // The earlier groups were dropped, so committing this group could report them as durable.
+        if self.shared.progress.is_broken() {
+            return queues;
+        }
         let was_chain_open = std::mem::replace(&mut queues.is_chain_open, is_chain_open);
         if is_chain_open {
             if !was_chain_open {

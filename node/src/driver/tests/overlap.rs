@@ -208,3 +208,33 @@ fn spare_threads_serve_each_new_chain_and_its_copies_are_wiped_after_they_sleep(
     }
     pipeline.finish();
 }
+
+#[test]
+fn a_group_that_is_applied_while_the_pipeline_breaks_is_not_committed() {
+    let (disk, pipeline) = SlowDisk::start();
+    let [first, second] = [1, 2].map(|it| disk.begin(&pipeline, group(it, true)));
+    // The apply stage needs this lock after it has applied the batch.
+    let record = disk.fixture.store.record.lock().unwrap();
+    let mut third = group(3, true);
+    third.batch = Some(Arc::new(vec![Write {
+        family: Family::Data,
+        key: Bytes::from_static(b"third"),
+        value: Some(Bytes::from_static(b"value")),
+    }]));
+    pipeline.hand_over(third).unwrap();
+    wait_until(|| {
+        let value = disk.fixture.store.inner.get(Family::Data, b"third");
+        value.unwrap().map(drop).ok_or("not applied".to_owned())
+    });
+    disk.progress.abandoned.store(true, Ordering::Release);
+    disk.end(&second);
+    wait_until(|| {
+        let is_broken = disk.progress.is_broken();
+        is_broken.then_some(()).ok_or("not broken".to_owned())
+    });
+    // From now on, each sync ends immediately.
+    *disk.fixture.store.held_syncs.lock().unwrap() = None;
+    drop((record, first));
+    pipeline.finish();
+    assert_eq!(disk.progress.committed.load(Ordering::Acquire), 0);
+}
