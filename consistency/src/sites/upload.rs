@@ -15,7 +15,7 @@ use super::lineage::{Observed, Retention, Step};
 use super::messages::{Content, Description, Page, SiteCounter, SiteRow, UploadRequest, keyed};
 use super::outbox::{Lane, Outbox};
 use crate::clock::Hlc;
-use crate::key::{KeyspaceId, Row};
+use crate::key::{KeyspaceId, Row, partition_prefix};
 use crate::mutants::{Mutant, Rules};
 use crate::unstable::site::{SiteWrite, Written};
 
@@ -28,11 +28,17 @@ pub struct Uploader<H> {
     pub(super) is_outbox_in_doubt: bool,
 }
 
+/// Whether the hub must apply two writes together. An entry with several partition keys has the independent puts of a batch write, which
+/// the node accepted while it ran without a hub.
+fn is_one_write(a: &SiteWrite, b: &SiteWrite) -> bool {
+    a.logged == b.logged && partition_prefix(a.row.as_bytes()) == partition_prefix(b.row.as_bytes())
+}
+
 /// Converts writes to the rows of a page. A counter's totals include its earlier totals, so a single write that a later one follows is left out.
 fn page_rows(writes: &[SiteWrite]) -> Result<Vec<SiteRow>, Fault> {
     let (mut later, mut entries): (BTreeSet<&Row>, Vec<&[SiteWrite]>) =
         (BTreeSet::new(), Vec::new());
-    for entry in writes.chunk_by(|a, b| a.logged == b.logged).rev() {
+    for entry in writes.chunk_by(is_one_write).rev() {
         if !matches!(entry, [SiteWrite { row, written: Written::Counter(_), .. }] if later.contains(row))
         {
             entries.push(entry);
@@ -391,5 +397,17 @@ mod tests {
         };
         let rows: Vec<_> = page_rows(&writes).unwrap().into_iter().map(shown).collect();
         assert_eq!(rows, [(b'a', 2, false), (b'b', 1, true), (b'a', 4, false)]);
+    }
+
+    #[test]
+    fn page_joins_only_the_rows_of_one_partition_key() {
+        let write = |key: &str, sort: &str| SiteWrite {
+            row: Row::new(KeyspaceId(1), 1, key.as_bytes(), sort.as_bytes(), None).unwrap(),
+            written: Written::Register(Some(Bytes::from_static(b"value"))),
+            logged: Hlc(1),
+        };
+        let rows = page_rows(&[write("j", "a"), write("k", "a"), write("k", "b")]).unwrap();
+        let joins: Vec<bool> = rows.iter().map(|it| it.joins_previous).collect();
+        assert_eq!(joins, [false, false, true]);
     }
 }

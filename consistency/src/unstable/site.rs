@@ -28,7 +28,7 @@ pub struct SiteWrite {
     pub row: Row,
     /// The content.
     pub written: Written,
-    /// The timestamp of the log entry, which the rows of an atomic write share.
+    /// The timestamp of the log entry, which the rows of an atomic write or a batch write can share.
     pub logged: Hlc,
 }
 

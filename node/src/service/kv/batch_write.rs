@@ -319,7 +319,6 @@ impl Edge {
 
     /// Like `Edge::execute` for each request. Only sites and strong writes, which a unique index may cover, need separate handling.
     async fn execute_batch(&self, requests: Vec<Request>) -> Results {
-        // A site's upload relies on each log entry having one partition key, so its puts must not share entries.
         if self.link.get().is_none() && requests.iter().all(|it| it.level != Level::Strong) {
             return self.submit_items(&requests).await;
         }
