@@ -8,6 +8,7 @@
 //! | Event | Lane |
 //! | --- | --- |
 //! | A request for a key, even if a peer forwarded it | The partition key |
+//! | The puts of a batch write that share an entry | The first partition key |
 //! | A Paxos message for a row | The partition key |
 //! | A scan, or the reply to a forwarded request | None |
 //! | A pull, or a message that copies or repairs a shard | The sender and the shard |
