@@ -1348,9 +1348,9 @@ rules! {
     /// A new replica serves readers before it knows since when the old replicas have a change history.
     ServedWithoutHorizons: Script("a_new_replica_knows_the_horizons_before_it_serves");
     /// A put shares the log entry of a batch write although it was accepted before.
-    SharedEntryRepeatsPut: Script("a_put_in_a_shared_entry_takes_effect_once");
+    SharedEntryRepeatsPut: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
     /// A replica learns only the first request ID of a log entry that the puts of a batch write share.
-    SharedEntryHidesRequests: Script("a_put_in_a_shared_entry_takes_effect_once");
+    SharedEntryHidesRequests: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -83,7 +83,8 @@ impl Entry {
     }
 
     /// The IDs of all requests that created the entry.
-    pub(crate) fn request_ids(&self) -> impl Iterator<Item = RequestId> + '_ {
+    #[doc(hidden)]
+    pub fn request_ids(&self) -> impl Iterator<Item = RequestId> + '_ {
         let listed = self.extension.strip_prefix(&SHARED).unwrap_or_default();
         let (sessions, _) = listed.as_chunks::<8>();
         self.request.into_iter().flat_map(move |first| {

@@ -13,6 +13,7 @@ use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, OpId, Row, ShardId};
 use crate::port::{Damaged, Reader};
+use crate::record::RequestId;
 use crate::topology::Topology;
 use crate::unstable::range::{RangeReport, RangeRequest};
 use crate::unstable::{BackgroundTask, Request};
@@ -43,6 +44,11 @@ pub struct ShardSummary {
     pub awaited_entries: usize,
     /// The number of acknowledged positions. Each replica has at most one for each log.
     pub acknowledgements: usize,
+}
+
+/// Whether the replica remembers a request ID from another node's log entry.
+pub fn is_accepted_elsewhere(replica: &Replica, id: RequestId) -> bool {
+    replica.is_accepted_elsewhere(id)
 }
 
 /// Summarizes a shard. Returns `None` if the replica does not hold the shard.

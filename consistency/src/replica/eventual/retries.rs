@@ -294,6 +294,12 @@ impl Replica {
         Some(attempt.to)
     }
 
+    /// Whether this node remembers the ID from another node's log entry.
+    pub(crate) fn is_accepted_elsewhere(&self, id: RequestId) -> bool {
+        let elsewhere = &self.eventual.recent.elsewhere;
+        elsewhere.get(&(id.session, id.seq)).is_some()
+    }
+
     /// Whether this node has no earlier attempt of a request to answer for, so that any replica may serve it.
     pub(crate) fn is_new_request(&self, request: &Request) -> bool {
         if request.retry_of.is_some_and(|it| it.1 != request.level) {

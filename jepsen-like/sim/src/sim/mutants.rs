@@ -463,7 +463,10 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::UncheckedRowNotQueued
         | Mutant::DuplicateValueReleased => Some(Focus::UniqueCreation),
         Mutant::OmittedRowNotInToken => Some(Focus::Absence),
-        Mutant::ShortPageEndsScan | Mutant::AtomicIgnoresTtl => Some(Focus::Reference),
+        Mutant::ShortPageEndsScan
+        | Mutant::AtomicIgnoresTtl
+        | Mutant::SharedEntryRepeatsPut
+        | Mutant::SharedEntryHidesRequests => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry

@@ -21,8 +21,9 @@
 //! | `workload.rs` | The choice of operations |
 //! | `clients.rs` | Sessions, options, nodes and timeouts |
 //! | `retry.rs` | The retries of writes |
-//! | `update.rs`, `paging.rs`, `clearing.rs` | The requests of writes, listings and clears |
+//! | `update.rs`, `batch.rs`, `paging.rs`, `clearing.rs` | The requests of writes, batch writes, listings and clears |
 
+mod batch;
 mod call;
 mod checker;
 mod clearing;
@@ -333,6 +334,7 @@ impl Phases<'_> {
             } else if self.world.now_us >= running_since_us + quiet_us && self.world.converged() {
                 // The digests include unsynced rows, and do not show a missing add that was removed again.
                 self.wait(POLL_US);
+                self.clients.check_batches(&self.world);
                 self.clients.end_phase(self.world.now_us);
                 return true;
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::mutants::Rules;
+use hansa_consistency::record::RequestId;
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
@@ -12,6 +13,7 @@ use hansa_consistency::unstable::clear::Deletion;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
+use super::batch;
 use super::call::{Call, NO_REQUEST, OPEN_US};
 use super::clearing::Clearing;
 use super::history::History;
@@ -133,6 +135,8 @@ impl Client {
 pub(super) struct Clients<'a> {
     pub(super) history: History<'a>,
     clients: Vec<Client>,
+    /// The request IDs of each batch write since the last check.
+    batches: Vec<Vec<RequestId>>,
     phase: u32,
     rules: Rules,
     random: Random,
@@ -143,6 +147,7 @@ impl<'a> Clients<'a> {
         Clients {
             history,
             clients: (0..CLIENTS).map(Client::new).collect(),
+            batches: Vec::new(),
             phase: 0,
             rules,
             random: Random::new(seed ^ 0xc11e),
@@ -156,6 +161,15 @@ impl<'a> Clients<'a> {
 
     pub(super) fn submit(&mut self, index: usize, planned: Planned) {
         self.clients[index].queue.push_back(planned);
+    }
+
+    /// Checks that the replicas have learned all request IDs of the batch writes.
+    pub(super) fn check_batches(&mut self, world: &World) {
+        for ids in self.batches.drain(..) {
+            self.history
+                .violations
+                .extend(batch::find_hidden_put(world, &ids));
+        }
     }
 
     /// Starts the next phase. All clients must be idle, and all replicas must have all writes.
@@ -247,7 +261,11 @@ impl<'a> Clients<'a> {
                     _ => 0,
                 };
                 let command = update.command(names);
-                let request = command.map(|it| build(it, Chances { ttl, ..CHANCES }));
+                let mut request = command.map(|it| build(it, Chances { ttl, ..CHANCES }));
+                if let Some(request) = request.as_mut().filter(|_| update.is_batch) {
+                    batch::share_entry(request);
+                    self.batches.push(batch::request_ids(request));
+                }
                 update.ttl = request.as_ref().and_then(|it| it.ttl);
                 request
             }

@@ -10,6 +10,8 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::{Answer, Reason, Refusal, Reply, Request};
 
+use super::batch;
+
 /// The answer to a write, or the etag with which its condition has failed. Nodes remember both for retries.
 type Outcome = Result<Answer, Bytes>;
 
@@ -54,7 +56,25 @@ impl Retry {
             .as_ref()
             .is_err_and(|it| it.applied == Applied::Maybe);
         self.is_sent = is_unknown || (self.misses_reply && self.first.is_some());
-        self.is_sent.then_some(request)
+        match self.is_sent && !request.item_sessions.is_empty() {
+            true => self.repeat_batch(request),
+            false => self.is_sent.then_some(request),
+        }
+    }
+
+    /// Repeats half of the acknowledged batches as a whole, without marking them as retries. Otherwise retries the last put alone.
+    fn repeat_batch(&mut self, request: Request) -> Option<Request> {
+        if let Some(Ok(Answer::Page { rows, .. })) = &self.first {
+            if request.request_id?.seq.is_multiple_of(2) {
+                return Some(Request {
+                    retry_of: None,
+                    ..request
+                });
+            }
+            let etag = rows.last()?.etag.clone();
+            self.first = Some(Ok(Answer::Written { etag, total: 0 }));
+        }
+        batch::last_put(request)
     }
 
     /// Describes a result of the retry that contradicts the first attempt.

@@ -51,7 +51,7 @@ impl Condition {
     }
 }
 
-/// Changes to different rows of one partition key, which take effect together.
+/// Changes to different rows of one partition key, which take effect together, or the puts of a batch write to one shard.
 #[derive(Debug)]
 pub(super) struct Update {
     pub(super) changes: Vec<(usize, Change)>,
@@ -59,6 +59,8 @@ pub(super) struct Update {
     pub(super) ttl: Option<Duration>,
     /// The condition of a single put or delete.
     pub(super) condition: Option<Condition>,
+    /// Whether the changes are several puts of a batch write, to ascending rows.
+    pub(super) is_batch: bool,
 }
 
 impl Update {

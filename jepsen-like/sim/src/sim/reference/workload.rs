@@ -12,7 +12,7 @@ use super::call::REGIONS_APART_US;
 use super::clearing::Clearing;
 use super::clients::{CLIENTS, Clients, Operation, Planned};
 use super::history::{Change, History, Listing};
-use super::names::{Kind, Names};
+use super::names::{Kind, Name, Names};
 use super::paging::Paging;
 use super::query::{Part, Query};
 use super::update::{Condition, Update};
@@ -34,6 +34,11 @@ const HOT_ROWS: usize = 5;
 /// The numbers of ranges and of single rows that an audit reads, in addition to all shards.
 const AUDITED_RANGES: usize = 8;
 const AUDITED_ROWS: usize = 10;
+
+/// Whether a row accepts puts at the levels eventual and session.
+fn takes_weak_puts(name: &Name) -> bool {
+    name.value_type != ValueType::Bundle && matches!(name.kind, Kind::Register | Kind::Siblings)
+}
 
 pub(super) struct Workload<'a> {
     names: &'a Names,
@@ -131,7 +136,10 @@ impl<'a> Workload<'a> {
             25..29 if is_bundle => (self.clear(row), Level::Strong),
             25..29 if is_deletable => (self.clear(row), drawn),
             roll => {
-                let update = self.update(row, roll >= 90, history, now_us);
+                let update = match roll {
+                    84..90 if takes_weak_puts(&self.names.all[row]) => self.batch(row),
+                    _ => self.update(row, roll >= 90, history, now_us),
+                };
                 let is_weak = update.changes.len() > 1 || value_type == ValueType::Quota;
                 let level = match (is_bundle || update.condition.is_some(), is_weak) {
                     (true, _) => Level::Strong,
@@ -208,6 +216,7 @@ impl<'a> Workload<'a> {
             changes: vec![(row, self.change(name.kind))],
             ttl: None,
             condition: None,
+            is_batch: false,
         };
         if is_atomic {
             let partition = Query::whole(name, Part::Sort);
@@ -227,6 +236,25 @@ impl<'a> Workload<'a> {
             update.condition = self.condition(row, history);
         }
         update
+    }
+
+    /// Draws puts to a row and to some other rows of its shard, whatever their partition keys.
+    fn batch(&mut self, row: usize) -> Update {
+        let (names, mut changes) = (self.names, Vec::new());
+        for (index, other) in names.all.iter().enumerate() {
+            let is_candidate =
+                takes_weak_puts(other) && names.rows[index].shard() == names.rows[row].shard();
+            if index == row || (is_candidate && self.random.chance(250)) {
+                changes.push((index, Change::Put(self.unique_value())));
+            }
+        }
+        changes.sort_by_key(|it| &names.rows[it.0]);
+        Update {
+            is_batch: changes.len() > 1,
+            changes,
+            ttl: None,
+            condition: None,
+        }
     }
 
     /// Draws a condition for some puts and deletes. A value or a version is the latest that any client has seen.

@@ -136,9 +136,9 @@ impl Comparison<'_> {
         let request = self.request;
         let topology = inspection::topology(self.replica);
         let is_regional = topology.is_regional(request.command.shard().keyspace);
-        if matches!(reply.answer, Answer::Written { .. })
-            && (request.level != Level::Strong || is_regional)
-        {
+        let is_written =
+            matches!(reply.answer, Answer::Written { .. }) || !request.item_sessions.is_empty();
+        if is_written && (request.level != Level::Strong || is_regional) {
             let regions: BTreeSet<&RegionId> = reply.receipt.durable_regions.iter().collect();
             let holds = regions.len() > usize::from(request.ack_regions);
             self.require(Count::RequestedRegions, holds, || {

@@ -113,7 +113,7 @@ impl Comparison<'_> {
                 is_publish(request) && !etag.is_empty()
             }
             Ok(answer) if request.level != Level::Strong => {
-                matches!(answer, Answer::Written { .. })
+                matches!(answer, Answer::Written { .. }) || !request.item_sessions.is_empty()
             }
             // A retry can repeat its outcome while a transaction keeps the row's value from being logged.
             _ => {
@@ -295,7 +295,9 @@ fn matches_request(logged: &LoggedEntry, request: &Request, replied: Hlc) -> boo
         return change.is_some_and(|it| is_publish(request) == (it.chosen == Ballot::ZERO));
     }
     let is_same_request = match (request.request_id, entry.request) {
-        (Some(sent), Some(stored)) => (sent.session, sent.seq) == (stored.session, stored.seq),
+        (Some(sent), Some(_)) => entry
+            .request_ids()
+            .any(|it| (it.session, it.seq) == (sent.session, sent.seq)),
         // After a seal, the entry is appended again with a later timestamp.
         (None, None) => entry.hlc >= replied,
         _ => false,

@@ -78,6 +78,16 @@ fn every_mutant_of_request_options_is_detected() {
 }
 
 #[test]
+fn every_mutant_of_shared_entries_is_detected() {
+    for mutant in [
+        Mutant::SharedEntryRepeatsPut,
+        Mutant::SharedEntryHidesRequests,
+    ] {
+        assert!(violates(mutant, "reference", 40), "{mutant:?}");
+    }
+}
+
+#[test]
 fn selected_core_mutants_are_detected_within_60_runs() {
     for mutant in [
         Mutant::TimeoutSaysNotApplied,

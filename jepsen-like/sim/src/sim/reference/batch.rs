@@ -1,0 +1,59 @@
+//! The puts of a batch write that share one log entry. Each put has its own request ID.
+//!
+//! If a node declines to share the entry, the client gives up. The separate puts that would follow are ordinary writes.
+
+use hansa_consistency::record::RequestId;
+use hansa_consistency::replica::inspection::is_accepted_elsewhere;
+use hansa_consistency::unstable::Request;
+
+use crate::sim::world::World;
+
+/// The distance between the sessions of a batch's puts. The sessions of different clients are closer together.
+const SESSION_STEP: u64 = 1 << 16;
+
+/// Turns an atomic write of puts to ascending rows into a batch.
+pub(super) fn share_entry(request: &mut Request) {
+    let first = request.request_id.map_or(0, |it| it.session);
+    let positions = 0..request.command.parts().len() as u64;
+    request.item_sessions = positions.map(|it| first + it * SESSION_STEP).collect();
+}
+
+/// The request ID of each put. The result is empty unless the request is a batch with an ID.
+pub(super) fn request_ids(request: &Request) -> Vec<RequestId> {
+    let id_of = |session: &u64| {
+        let session = *session;
+        request.request_id.map(|id| RequestId { session, ..id })
+    };
+    request.item_sessions.iter().filter_map(id_of).collect()
+}
+
+/// The last put of a batch as a single write.
+pub(super) fn last_put(request: Request) -> Option<Request> {
+    Some(Request {
+        command: request.command.parts().last()?.clone(),
+        request_id: request_ids(&request).pop(),
+        item_sessions: Vec::new(),
+        ..request
+    })
+}
+
+/// Describes a replica that would reject a repetition of a batch's first put, but apply a repetition of a later put.
+///
+/// A client cannot test this rule, because a replica may have restarted, copied rows instead of entries, or evicted IDs. It evicts the first
+/// ID of an entry before the others.
+pub(super) fn find_hidden_put(world: &World, ids: &[RequestId]) -> Option<String> {
+    let (first, further) = ids.split_first()?;
+    world.nodes.values().find_map(|node| {
+        let replica = node
+            .replica
+            .as_ref()
+            .filter(|it| is_accepted_elsewhere(it, *first))?;
+        let hidden = further
+            .iter()
+            .find(|it| !is_accepted_elsewhere(replica, **it))?;
+        Some(format!(
+            "node {} knows {first:?}, but not {hidden:?} of the same entry",
+            node.id.0
+        ))
+    })
+}
