@@ -276,7 +276,7 @@ impl From<Failure> for Error {
                 "The DynamoDB API requires stored format 4; upgrade all nodes, and remove any `format_max` setting"
             }
             FailureKind::Core(Reason::TooStale) => {
-                "This node has not heard from every region recently enough; retry later"
+                "This node has not heard from every region recently enough, or is still copying the change history; retry later"
             }
             _ => &failure.message,
         };

@@ -26,6 +26,17 @@ struct CheckedPage {
     too_old: Option<Failure>,
 }
 
+/// Orders the results of regions, best first: a page, then a temporary error of a region that may have the history, and then the longest
+/// history. This node's error `local` comes last, unless it is about the history.
+fn rank(result: &Result<CheckedPage, Failure>, local: &Failure) -> (u8, Option<u64>) {
+    let is_about_history = local.is_cursor_too_old() || local.is_history_arriving();
+    match result {
+        Ok(page) => (0, page.too_old.as_ref().and_then(Failure::history_start_ms)),
+        Err(failure) if failure == local && !is_about_history => (2, None),
+        Err(failure) => (1, failure.history_start_ms()),
+    }
+}
+
 impl Edge {
     /// Returns a page and the text of its cursor. If no history shows whether a version is a repeat, it counts as one if it was logged late.
     pub(in crate::service) async fn changes_from_any_region(
@@ -85,13 +96,7 @@ impl Edge {
             if next.as_ref().is_ok_and(|it| it.too_old.is_none()) {
                 return next;
             }
-            // Prefer a page, then a temporary error of a region that may have the history, and then the longest history.
-            let rank = |it: &Result<CheckedPage, Failure>| match it {
-                Ok(page) => (0, page.too_old.as_ref().and_then(Failure::history_start_ms)),
-                Err(failure) if *failure == local && !local.is_cursor_too_old() => (2, None),
-                Err(failure) => (1, failure.history_start_ms()),
-            };
-            best = std::cmp::min_by_key(best, next, rank);
+            best = std::cmp::min_by_key(best, next, |it| rank(it, &local));
         }
         best
     }
@@ -149,5 +154,24 @@ impl Edge {
         };
         let cursor = self.cursor_text(&options, &served.page.cursor);
         Ok((served, cursor, start))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use hansa_consistency::unstable::Reason;
+
+    use super::*;
+
+    #[test]
+    fn history_that_is_arriving_here_outranks_a_short_history_in_another_region() {
+        let outranks = |local: Failure| {
+            let too_old = Failure::cursor_too_old(1, Duration::ZERO);
+            rank(&Err(local.clone()), &local) < rank(&Err(too_old), &local)
+        };
+        assert!(outranks(Failure::history_arriving()));
+        assert!(!outranks(Failure::rejected(Reason::NotHere, "no replica")));
     }
 }
