@@ -301,6 +301,7 @@ fn setting_for_streams(mutant: Mutant) -> fn(&mut Profile) {
         | Mutant::HistoryNotMoved
         | Mutant::MoveEndsWithoutHistory
         | Mutant::MissingHistoryIsTooOld
+        | Mutant::ServedWithoutHorizons
         | Mutant::CopyKeepsHistory => Profile::add_readers,
         Mutant::JoinedUnequal => |profile| {
             profile.replicas = profile.replicas.max(2);
@@ -505,7 +506,8 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
         Mutant::HistoryNotMoved
         | Mutant::MoveEndsWithoutHistory
-        | Mutant::MissingHistoryIsTooOld => Some(Shape::Moving),
+        | Mutant::MissingHistoryIsTooOld
+        | Mutant::ServedWithoutHorizons => Some(Shape::Moving),
         Mutant::RenewalHidesLoss => Some(Shape::Evicting),
         Mutant::LostKeyspaceBlocksNode | Mutant::LostKeyspaceServed => Some(Shape::Homes),
         Mutant::ForgottenWhenAgreed

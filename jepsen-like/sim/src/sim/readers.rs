@@ -17,7 +17,8 @@
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind.
 //! - R7: at level `stable`, a majority of the shard's replicas in every region has a version by the time it is delivered.
 //!   With `writers_only`, this holds for every region that writes. Every replica has it by the time a backup reads it at that level.
-//! - R11: rebalancing does not shorten the change history. A reader may have to wait for it, but only in the stage `moved`.
+//! - R11: rebalancing does not shorten the change history. A reader may have to wait for it, but only in the stage `moved`. A new replica
+//!   has the horizons of the old replicas before that stage.
 //! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
 //!   tombstones were collected.
 //! - R13: a feed returns the same changes as reads of the store at each of its tips.
@@ -415,6 +416,7 @@ impl Readers {
 
     /// Lets each reader read to the end of the idle cluster, and compares its copy with the database. Returns all violations.
     pub fn finish(mut self, world: &Surroundings<'_>) -> Vec<String> {
+        self.violations.extend(self.history.check_horizons());
         let mut sound = BTreeMap::new();
         for keyspace in self.keyspaces(world) {
             let ids = || world.nodes.keys().copied();

@@ -2,13 +2,13 @@
 //!
 //! The bound is computed from the node's settings and from events that the simulator observes. It does not use the core's segments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hansa_consistency::changes::{self, ChangesError, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::Stage;
-use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCKS_APART_MAX_MS, HISTORY_BYTES, HISTORY_LEAST_MS,
 };
@@ -31,6 +31,12 @@ pub(in crate::sim) struct HistoryBound {
     copied_anywhere: Hlc,
     /// The time of the newest copy of rows that a new replica has received.
     moved_at: Hlc,
+    /// The new replicas that have copied the rows of a shard.
+    new_replicas: BTreeSet<(NodeId, ShardId)>,
+    /// The replicas that have received a page of a shard's history. Every page has the horizons.
+    with_horizons: BTreeSet<(NodeId, ShardId)>,
+    /// A new replica that served a shard before its first page of history.
+    served_early: Option<(NodeId, ShardId)>,
     /// Whether an old replica may have been unable to pass on its history.
     may_lack_source: bool,
     /// Whether nodes join the cluster during the run.
@@ -59,9 +65,14 @@ fn guaranteed(node: &Node) -> Duration {
 
 /// Whether a node lets its readers retry instead of rejecting their cursors. It may do so only while the old replicas still have the history.
 pub(super) fn awaits_history(node: &Node, resolved: &Resolved) -> bool {
+    resolved.awaits_history() && is_in_last_stage(node)
+}
+
+/// Whether a node is in the stage of rebalancing in which the new replicas serve readers.
+fn is_in_last_stage(node: &Node) -> bool {
     let configuration = node.replica.as_ref().and_then(|it| it.configuration());
     let under_way = configuration.and_then(|it| it.moves.under_way.as_ref());
-    resolved.awaits_history() && under_way.is_some_and(|it| it.stage == Stage::Moved)
+    under_way.is_some_and(|it| it.stage == Stage::Moved)
 }
 
 impl HistoryBound {
@@ -77,8 +88,27 @@ impl HistoryBound {
     }
 
     /// A new replica has copied rows. It must also copy the history up to this time.
-    pub(in crate::sim) fn shard_moved(&mut self, hlc: Hlc) {
+    pub(in crate::sim) fn shard_moved(&mut self, node: NodeId, shard: ShardId, hlc: Hlc) {
         self.moved_at = self.moved_at.max(hlc);
+        self.new_replicas.insert((node, shard));
+    }
+
+    /// A node receives a page of a shard's history.
+    pub(in crate::sim) fn page_received(&mut self, node: &Node, shard: ShardId) {
+        let replica = (node.id, shard);
+        let is_first = self.with_horizons.insert(replica);
+        if is_first && self.new_replicas.contains(&replica) && is_in_last_stage(node) {
+            self.served_early = Some(replica);
+        }
+    }
+
+    /// Checks that every new replica had the horizons before it served readers. Only the end of the run shows whether a source has failed.
+    pub(super) fn check_horizons(&self) -> Option<String> {
+        let (node, shard) = self.served_early.filter(|_| !self.may_lack_source)?;
+        Some(format!(
+            "R11: node {} served {shard:?} before it had the horizons of the old replicas",
+            node.0
+        ))
     }
 
     /// A node has lost data or was left out of rebalancing, so it may have been unable to pass on its history.

@@ -9,7 +9,7 @@ use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::{Retention, Standing};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Event, Message, Refusal, Reply};
+use hansa_consistency::unstable::{Answer, Event, History, Message, Refusal, Reply};
 use hansa_jepsen_check::workload::keyspaces;
 
 use super::{Scheduled, World};
@@ -75,7 +75,8 @@ impl World {
             || replica.status(node.now(self.now_us)).standing == Standing::Lost
     }
 
-    /// Notes the node's clocks at an event, and whether the event brings the last page of a copy of rows, which replaces log entries.
+    /// Notes the node's clocks at an event, and whether the event brings a page of history, or the last page of a copy of rows, which
+    /// replaces log entries.
     pub(super) fn note_copy(&mut self, id: NodeId, event: &Event) {
         let (Some(node), Some(readers)) = (self.nodes.get(&id), &mut self.readers) else {
             return;
@@ -87,6 +88,9 @@ impl World {
             return;
         };
         history.note_clock(envelope.hlc, self.now_us);
+        if let Message::History(History::Page(shard, _)) = &envelope.message {
+            history.page_received(node, *shard);
+        }
         let Message::Snapshot(page) = &envelope.message else {
             return;
         };
@@ -105,7 +109,7 @@ impl World {
         let format = node.disk.get(Family::Meta, layout::FORMAT).ok().flatten();
         let format = format.and_then(|it| u64::from_record(&it).ok());
         match is_first_copy && format >= Some(u64::from(FORMAT_3)) {
-            true => history.shard_moved(newest),
+            true => history.shard_moved(id, page.shard, newest),
             false => history.rows_copied(id, page.shard.keyspace, newest),
         }
     }
