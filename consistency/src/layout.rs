@@ -4,7 +4,7 @@
 //! meta   clock | agreed | format | sequence | sure | lost | readmitted | remembers | late | origins | safe | seen/<node u16> | epoch/<shard> | logs/<shards><origin>
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16> | settled
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
-//!        unrecoverable/<shard> | unchecked/<keyspace u16><number u64>
+//!        unrecoverable/<shard> | missing-history/<shard> | unchecked/<keyspace u16><number u64>
 //!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16>
 //! data   <row>        <keyspace u16> ffff <index u32><hash u64><position> (index entry)
 //! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
@@ -52,6 +52,8 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// The key prefix of the positions at which each shard's change history starts.
 pub const HISTORY: &[u8] = b"history/";
+/// The key prefix of the shards whose change history this node has yet to recover after a data loss. Requires stored format 5.
+pub(crate) const MISSING_HISTORY: &[u8] = b"missing-history/";
 /// The key of the *horizons*: the times before which a store that started empty has no change history. Requires stored format 3.
 pub(crate) const HORIZON: &[u8] = b"horizon";
 /// The key prefix of the shards that this node could not recover after a data loss. Requires stored format 3.
@@ -311,6 +313,16 @@ pub fn leaving_of(key: &[u8]) -> Option<ShardId> {
 /// The shard of a key made by [`history`].
 pub fn history_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(HISTORY)?)
+}
+
+/// The key that marks a shard whose change history is being recovered.
+pub(crate) fn missing_history(shard: ShardId) -> Bytes {
+    named(&[MISSING_HISTORY, &shard.prefix()])
+}
+
+/// The shard of a key made by [`missing_history`].
+pub(crate) fn missing_history_of(key: &[u8]) -> Option<ShardId> {
+    shard_of(key.strip_prefix(MISSING_HISTORY)?)
 }
 
 /// The key that records a shard as unrecoverable.

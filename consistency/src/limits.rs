@@ -379,7 +379,8 @@ pub const ABSENT_AFTER_MS: u64 = 3000;
 /// waits this long for the preceding voter, in milliseconds.
 pub const STAGE_TURN_MS: u64 = 1500;
 
-/// The default rate at which a node copies data during rebalancing. It is limited because the same disks and links serve clients.
+/// The default rate at which a node copies data during rebalancing, and its change history after a data loss. It is limited because the
+/// same disks and links serve clients.
 pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
     std::num::NonZeroU64::new(32_000_000).expect("not 0");
 

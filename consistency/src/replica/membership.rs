@@ -70,6 +70,7 @@ pub(super) struct Membership {
     early: Vec<Envelope>,
     moving: moving::MigrationState,
     transfers: transfer::stage::Transfers,
+    lost_histories: transfer::lost_history::LostHistories,
     silence: absence::UnresponsivePeers,
     standing: Standing,
     /// The *store sequence*, a counter that increases as the node writes, when the store was opened. If earlier starts ended before peers
@@ -114,6 +115,7 @@ impl Membership {
             early: Vec::new(),
             moving: std::mem::take(&mut stored.moving),
             transfers: transfer::stage::Transfers::default(),
+            lost_histories: transfer::lost_history::LostHistories::load(reader)?,
             silence: absence::UnresponsivePeers::default(),
             standing: Standing::opened(stored.lost_since(opened), rules),
             opened_sequence: stored.sequence.min(stored.sure.sequence),

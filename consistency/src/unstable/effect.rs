@@ -52,8 +52,8 @@ pub enum Effect {
     /// Allows the store to drop the entries of this log up to `upto`. Once this step's writes are durable, the core never reads those
     /// entries again. The store may drop them at any time, or keep them. The effect is repeated after every startup.
     ///
-    /// A later effect for the same log replaces an earlier one. When a shard leaves the node, an effect with `upto` 0 withdraws the
-    /// permission. If the shard returns, the store must keep the old log entries that are copied with it for change streams.
+    /// A later effect for the same log replaces an earlier one. An effect with `upto` 0 withdraws the permission, when a shard leaves the
+    /// node or after a data loss. The store must then keep the old log entries that the node copies for change streams.
     Dispensable {
         /// The shard.
         shard: ShardId,

@@ -1,11 +1,12 @@
-//! Tests that copy a long change history, which takes many pages, to a new replica during rebalancing. The *change history* consists of the
-//! log entries that a node retains for change streams.
+//! Tests that copy a long change history, which takes many pages, to a new replica or to a node that has lost its disk. The *change
+//! history* consists of the log entries that a node retains for change streams.
 
 use std::ops::ControlFlow;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
+use hansa_consistency::replica::Standing;
 
 use crate::support::Play;
 
@@ -128,4 +129,47 @@ fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
     });
     scanned.unwrap();
     assert!(entries < WRITES / 3, "{entries}");
+}
+
+#[test]
+fn a_node_with_a_new_disk_votes_without_its_history_and_copies_it_after_a_restart() {
+    let mut play = Play::new(Rules::default());
+    for command in [
+        "cluster history=60m",
+        "tick 2s",
+        "changes a registers first",
+    ] {
+        play.run(command);
+    }
+    for number in 0..20 {
+        play.run(&format!("b put registers/k {number}"));
+        play.run("tick 50ms");
+    }
+    for command in ["tick 5s", "crash a", "destroy a", "start a"] {
+        play.run(command);
+    }
+    let votes_again = (0..3000).any(|_| {
+        play.run("tick 10ms");
+        let replica = play.cluster.machines[&NodeId(0)].replica.as_ref().unwrap();
+        replica.status(play.cluster.now_at(NodeId(0))).standing == Standing::Voting
+    });
+    assert!(votes_again);
+    for command in ["hold transfer *>a", "tick 2s"] {
+        play.run(command);
+    }
+    assert_eq!(play.run("changes a registers first"), "too old");
+    for command in [
+        "crash a",
+        "drop transfer *>a",
+        "release",
+        "start a",
+        "tick 10s",
+    ] {
+        play.run(command);
+    }
+    let page = play.run("changes a registers first");
+    assert_eq!(
+        values(page.trim_end_matches("\nlost")),
+        Vec::from_iter(0..20)
+    );
 }

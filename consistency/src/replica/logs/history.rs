@@ -19,7 +19,7 @@
 //! | `reach.rs` | How far back the history is complete |
 //! | `horizon.rs` | The time before which a store that began empty has no history |
 //! | `sizes.rs` | The size of the open segment after a restart |
-//! | `backfill.rs` | Copying older entries from another replica when a shard moves to this node |
+//! | `backfill.rs` | Copying older entries from another replica when a shard moves to this node, or after a data loss |
 
 mod backfill;
 mod horizon;
@@ -282,10 +282,36 @@ impl Replica {
     /// At startup, reports to the store again which entries of each log it may delete.
     pub(crate) fn emit_all_dispensable(&mut self, turn: &mut Turn<'_>) {
         self.logs.history.store(turn);
-        for (shard, held) in &self.shards {
-            for origin in held.logs.keys() {
-                self.emit_dispensable(turn, *shard, *origin, 0);
-            }
+        for shard in self.shards.keys() {
+            self.emit_shard_dispensable(turn, *shard);
+        }
+    }
+
+    /// Reports to the store which entries of a shard's logs it may delete.
+    pub(crate) fn emit_shard_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId) {
+        for origin in self
+            .shards
+            .get(&shard)
+            .into_iter()
+            .flat_map(|it| it.logs.keys())
+        {
+            self.emit_dispensable(turn, shard, *origin, 0);
+        }
+    }
+
+    /// Withdraws the store's permission to delete a shard's entries, because this node is about to copy older entries.
+    pub(crate) fn withdraw_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId) {
+        for origin in self
+            .shards
+            .get(&shard)
+            .into_iter()
+            .flat_map(|it| it.logs.keys())
+        {
+            turn.push_effect(Effect::Dispensable {
+                shard,
+                origin: *origin,
+                upto: 0,
+            });
         }
     }
 

@@ -24,9 +24,11 @@
 //! 4. `transfer/votes.rs`: adopting the holder's accepted values.
 //! 5. `transfer/stage.rs`: the holders that each stage of a move needs, and the rate limit.
 //! 6. `transfer/history.rs`: copying the change history after the rows.
+//! 7. `transfer/lost_history.rs`: the shards whose history a node copies after a data loss.
 
 mod answer;
 pub(super) mod history;
+pub(super) mod lost_history;
 mod rows;
 pub(super) mod stage;
 mod votes;

@@ -1,5 +1,5 @@
 //! Extends a shard's *change history*, the old log entries that change streams read, into the past with entries from another replica. This
-//! is needed when a shard moves to this node.
+//! is needed when a shard moves to this node, and after a data loss.
 //!
 //! The entries are stored but not applied, because the copied rows already contain their effects. They arrive newest first, and each
 //! run moves the stored start of the history back in the same batch. The history therefore never has a hole, and the copy needs no

@@ -468,6 +468,7 @@ impl Replica {
         };
         self.strong.forget_accepted(shard);
         self.membership.moving.history.reset(shard);
+        self.end_history_recovery(turn, shard);
         self.unhide_if_fetched(turn, shard);
         if self.is_removed() {
             return;
@@ -507,18 +508,22 @@ impl Replica {
         self.stage().is_some() || self.has_missed()
     }
 
-    fn schedule_move(&mut self, at: Duration) {
+    pub(in crate::replica::membership) fn schedule_move(&mut self, at: Duration) {
         self.timers
             .remove(&(self.membership.moving.due, Timer::Task(TaskKind::Move)));
-        if self.has_stage() || !self.membership.moving.leaving.is_empty() {
+        if self.has_stage()
+            || !self.membership.moving.leaving.is_empty()
+            || !self.membership.lost_histories.is_empty()
+        {
             self.membership.moving.due = at;
             self.set_timer(at, Timer::Task(TaskKind::Move));
         }
     }
 
-    /// Continues the current stage and the deletion of released shards.
+    /// Continues the current stage, the deletion of released shards and the recovery of the change history.
     pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
         self.delete_next_batch(turn);
+        self.end_expired_history_recoveries(turn);
         let since = self.moves().since;
         if self.has_stage() && self.votes() && !self.is_removed() {
             self.advance_transfers(turn);
@@ -546,6 +551,8 @@ impl Replica {
             }
             self.watch_silence(turn.now.monotonic);
             self.advance_chain(turn);
+        } else if self.votes() && !self.membership.lost_histories.is_empty() {
+            self.advance_history_copies(turn);
         }
         self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
     }

@@ -11,6 +11,8 @@
 //! serves clients. Before that, it requests only the *horizons*, which reveal logs that have disappeared (`logs/history/horizon.rs`).
 //! Below stored format 5, it also copies the entries in `learning`, because another new replica may run a version that waits for them.
 //!
+//! A node that has lost data copies its history in the same way, whether or not a rebalancing is in progress (`lost_history.rs`).
+//!
 //! # Invariants
 //!
 //! - A new replica has a shard's horizons before it serves readers.
@@ -24,13 +26,13 @@ use std::time::Duration;
 
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
-use crate::limits::{HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
+use crate::limits::{COPY_BYTES_PER_SECOND, HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::unstable::{History, HistoryPage, HistoryRequest, HistoryRun, Message};
 
-/// The progress of the history copies in the current rebalancing. After a restart, the node queries the old replicas again, but
+/// The progress of the history copies. After a restart, the node queries the old replicas again, but
 /// requests only the entries that are still missing.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryCopies {
@@ -84,14 +86,18 @@ impl Replica {
 
     /// Whether this node may still receive entries that precede its history of a shard.
     pub(crate) fn may_extend_history(&self, shard: ShardId) -> bool {
+        self.has_unfinished_copy(shard) || self.membership.lost_histories.contains(shard)
+    }
+
+    fn has_unfinished_copy(&self, shard: ShardId) -> bool {
         self.is_arriving(shard) && !self.membership.moving.history.finished.contains(&shard)
     }
 
-    /// Whether this node has yet to copy some of a shard's history.
+    /// Whether the current rebalancing has yet to bring some of a shard's history to this node.
     pub(crate) fn lacks_history(&self, shard: ShardId) -> bool {
         self.keeps_history()
             && self.writes_format_3()
-            && self.may_extend_history(shard)
+            && self.has_unfinished_copy(shard)
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
 
@@ -133,15 +139,26 @@ impl Replica {
         let waiting = self
             .shards_awaiting_history()
             .filter(|it| !requests.contains_key(it));
+        let most_with_entries = self
+            .batches
+            .transferred_shards
+            .div_ceil(HISTORY_PAGE_FACTOR);
         let most = match self.stage_copies_entries() {
-            true => self
-                .batches
-                .transferred_shards
-                .div_ceil(HISTORY_PAGE_FACTOR),
+            true => most_with_entries,
             false => self.batches.transferred_shards,
         };
         let waiting = self.select_transfers(most, requests.keys(), waiting);
-        let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).collect();
+        let room = most_with_entries.saturating_sub(requests.len() + waiting.len());
+        // A shard whose sources are down must not keep the other shards waiting.
+        let can_advance = |shard: &ShardId| {
+            let sources = self.history_sources(*shard);
+            sources.is_empty() || self.nearest_source(now, sources).is_some()
+        };
+        let lost = self.membership.lost_histories.shards();
+        let lost = lost
+            .filter(|it| !requests.contains_key(it) && can_advance(it))
+            .take(room);
+        let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).chain(lost).collect();
         for shard in due {
             self.request_history(turn, shard);
         }
@@ -179,22 +196,32 @@ impl Replica {
         old.filter(is_source).collect()
     }
 
+    fn nearest_source(&self, now: Duration, sources: Vec<NodeId>) -> Option<NodeId> {
+        let rank = |node: NodeId| {
+            let peer = self.peers.get(&node).filter(|it| it.is_voting(now))?;
+            Some((peer.round_trip(), node))
+        };
+        sources.into_iter().filter_map(rank).min().map(|it| it.1)
+    }
+
+    fn finish_history_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+        self.end_history_recovery(turn, shard);
+        self.membership.moving.history.finish(shard);
+    }
+
     /// Requests the next page. If no source is available or the rate limit applies, the timer tries again.
     fn request_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let now = turn.now.monotonic;
         let previous = self.membership.moving.history.requests.remove(&shard);
         let sources = self.history_sources(shard);
         if sources.is_empty() {
-            return self.membership.moving.history.finish(shard);
+            return self.finish_history_copy(turn, shard);
         }
-        let rank = |node: NodeId| {
-            let peer = self.peers.get(&node).filter(|it| it.is_voting(now))?;
-            Some((peer.round_trip(), node))
-        };
-        let nearest = sources.into_iter().filter_map(rank).min();
-        let wants_entries = self.stage_copies_entries();
+        let nearest = self.nearest_source(now, sources);
+        let wants_entries =
+            self.stage_copies_entries() || self.membership.lost_histories.contains(shard);
         let is_throttled = wants_entries && self.membership.transfers.exceeds_rate(now);
-        let Some((_, peer)) = nearest.filter(|_| !is_throttled) else {
+        let Some(peer) = nearest.filter(|_| !is_throttled) else {
             return;
         };
         // Keep the request ID (`round`) when repeating a request to the same peer. On a slow link, the reply to the previous request may
@@ -244,15 +271,22 @@ impl Replica {
         if wants_entries && page.runs.is_empty() {
             copies.exhausted.entry(shard).or_default().insert(from);
         }
-        if let Some(rate) = self.moves().under_way.as_ref().map(|it| it.max_rate) {
-            let bytes = page.runs.iter().map(HistoryRun::bytes).sum();
-            self.membership.note_copied(turn.now.monotonic, bytes, rate);
+        let under_way = self.moves().under_way.as_ref();
+        let rate = under_way.map_or(COPY_BYTES_PER_SECOND, |it| it.max_rate);
+        let bytes: usize = page.runs.iter().map(HistoryRun::bytes).sum();
+        let now = turn.now.monotonic;
+        match self.is_arriving(shard) {
+            true => self.membership.note_copied(now, bytes, rate),
+            false => self
+                .membership
+                .transfers
+                .count_against_rate(now, bytes, rate),
         }
         let (cluster, of_shard) = page.horizons;
         self.inherit_horizons(turn, shard, cluster, of_shard);
         self.extend_history(turn, shard, page.runs);
         if self.missing_history(turn.now, shard).is_empty() {
-            self.membership.moving.history.finish(shard);
+            self.finish_history_copy(turn, shard);
         } else if wants_entries {
             self.request_history(turn, shard);
         }

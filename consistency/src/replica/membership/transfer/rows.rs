@@ -437,6 +437,9 @@ impl Replica {
                 log.hlc = log.hlc.max(*hlc);
                 self.begin_history(turn, shard, *origin, (*seq, *hlc));
                 self.membership.moving.history.reset(shard);
+                if self.is_lost() {
+                    self.plan_history_recovery(turn, shard);
+                }
                 self.drop_entries(turn, shard, *origin, *seq);
                 self.acknowledge(turn, shard, *origin);
             }

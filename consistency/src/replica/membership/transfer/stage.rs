@@ -67,6 +67,13 @@ impl Transfers {
         now < self.copied_until
     }
 
+    /// Counts received bytes against a rate limit.
+    pub(super) fn count_against_rate(&mut self, now: Duration, bytes: usize, rate: NonZeroU64) {
+        let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
+        let earliest = now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS));
+        self.copied_until = self.copied_until.max(earliest) + takes;
+    }
+
     /// Resets the rate limiter, because the rate has changed.
     pub(crate) fn forget_copied(&mut self) {
         self.copied_until = Duration::ZERO;
@@ -77,9 +84,7 @@ impl Membership {
     /// Counts received bytes of an initial copy against its rate limit.
     pub(crate) fn note_copied(&mut self, now: Duration, bytes: usize, rate: NonZeroU64) {
         self.moving.count_copied(bytes);
-        let takes = Duration::from_secs_f64(bytes as f64 / rate.get() as f64);
-        let until = &mut self.transfers.copied_until;
-        *until = (*until).max(now.saturating_sub(Duration::from_millis(COPY_MADE_UP_MS))) + takes;
+        self.transfers.count_against_rate(now, bytes, rate);
     }
 }
 

@@ -78,6 +78,8 @@ impl Replica {
         }
         for shard in votes.shards.keys() {
             self.reject_lost_request_ids(turn, *shard, votes.lost_before);
+            // The node may have copied the rows before it knew of the loss, or before a restart.
+            self.plan_history_recovery(turn, *shard);
         }
         // Continue the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard
         // epochs that this recovery chose are clock values, and are such a bound. Peers received them in the vote requests, so they
