@@ -657,6 +657,19 @@ pub(crate) const KEYSPACE_NUMBERS_MAX: usize = 16_384;
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
 pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
 
+/// The most opening brackets, opening braces and dots in a topology file, outside of strings and comments. Each can create a table, which
+/// takes about 1 KiB when parsed. A valid file has fewer than 18,000.
+pub(crate) const TOPOLOGY_TABLES_MAX: usize = 20_000;
+
+/// The most keys and scalar values in a topology file. A valid file has fewer than 45,000.
+pub(crate) const TOPOLOGY_WORDS_MAX: usize = 65_536;
+
+/// The most problems that the error of a topology change lists. A small file can have thousands.
+pub(crate) const TOPOLOGY_PROBLEMS_MAX: usize = 100;
+
+/// The longest path of a value in a settings file whose line is recorded, in bytes. Each path repeats the keys of its enclosing tables.
+pub(crate) const FIELD_PATH_BYTES_MAX: usize = 128;
+
 /// The encoded definitions of all indexes, in bytes. They must fit into a peer's handshake together with the largest topology.
 pub(crate) const CATALOG_BYTES_MAX: usize = 1 << 20;
 

@@ -42,6 +42,7 @@ use hansa_consistency::replica::{self, PeerStatus, Standing};
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 pub(super) use self::deciding::undecided;
 use self::joining::JoiningNodes;
@@ -50,7 +51,9 @@ use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
 use crate::greeting::Greeting;
-use crate::limits::{DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_VALUES_MAX};
+use crate::limits::{
+    DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX, TOPOLOGY_VALUES_MAX,
+};
 use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, TopologySpec};
 
 /// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
@@ -60,6 +63,8 @@ pub(super) struct TopologyState {
     configuration: watch::Sender<Option<Arc<Configuration>>>,
     /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
     change_turn: tokio::sync::Mutex<()>,
+    /// Held while a change is planned, because the memory budget does not cover a parsed topology file.
+    plan_turn: Arc<tokio::sync::Mutex<()>>,
     /// A peer's configuration that assigns other IDs than this node's topology file does.
     offered: watch::Sender<Option<Arc<Configuration>>>,
     /// The state of the handshakes with peers, which records the stored formats (versions of the on-disk layout) that each node can read.
@@ -97,7 +102,14 @@ impl UnavailableVoters {
 }
 
 fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
-    move |error| Failure::invalid(field, error.to_string())
+    move |mut error: SettingsError| {
+        let more = match error.problems.len().saturating_sub(TOPOLOGY_PROBLEMS_MAX) {
+            0 => String::new(),
+            count => format!("\nfurther problems: {count}"),
+        };
+        error.problems.truncate(TOPOLOGY_PROBLEMS_MAX);
+        Failure::invalid(field, format!("{error}{more}"))
+    }
 }
 
 /// Computes the topology that results from applying a request to the current one.
@@ -299,7 +311,7 @@ impl Edge {
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         if request.plan_only {
-            return Ok(self.validate(&self.names(), request)?.reply);
+            return Ok(self.validate(&self.names(), request).await?.reply);
         }
         // The audit line has only a hash of the request. Every node records the resulting configuration in its own audit log, as
         // `use_configuration`.
@@ -332,26 +344,46 @@ impl Edge {
             .await
     }
 
-    /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
-    fn validate(
+    /// Computes the next topology on another thread, for one request at a time.
+    async fn plan_in_turn(
         &self,
-        names: &Names,
+        names: &Arc<Names>,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<PlannedTopology, Failure> {
+        let turn = Arc::clone(&self.topology.plan_turn).lock_owned().await;
         let (fleet, now_ms) = (self.fleet(names, &request.leave), self.driver.now().wall_ms);
         let unable = UnavailableVoters::of(&self.driver.status());
-        let plan = |reuse| plan_topology(names, &fleet, request, &unable, now_ms, reuse);
-        let with_format_4 = || Reuse {
-            is_supported: true,
-            writes_format_4: true,
-            ..self.reuse(names)
-        };
-        let mut next =
-            plan(self.reuse(names)).map_err(|refused| match self.writes_format(FORMAT_4) {
+        let (reuse, format) = (self.reuse(names), self.writes_format(FORMAT_4));
+        let (names, request) = (Arc::clone(names), request.clone());
+        let planned = spawn_blocking(move || {
+            // The work continues if its request is cancelled, so it holds the turn.
+            let _turn = turn;
+            let plan = |reuse| plan_topology(&names, &fleet, &request, &unable, now_ms, reuse);
+            let with_format_4 = Reuse {
+                is_supported: true,
+                writes_format_4: true,
+                ..reuse.clone()
+            };
+            plan(reuse).map_err(|refused| match format {
                 // Only the stored format prevents the change, and this node does not know the format.
-                Err(unknown) if plan(with_format_4()).is_ok() => unknown,
+                Err(unknown) if plan(with_format_4).is_ok() => unknown,
                 _ => refused,
-            })?;
+            })
+        });
+        planned.await.map_err(|error| {
+            Failure::internal(format!(
+                "this node could not plan the topology change: {error}; retry on another node"
+            ))
+        })?
+    }
+
+    /// Runs every check of a change. Planning and applying share this function, so a plan fails whenever the change would be rejected.
+    async fn validate(
+        &self,
+        names: &Arc<Names>,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<PlannedTopology, Failure> {
+        let mut next = self.plan_in_turn(names, request).await?;
         self.check_can_configure()?;
         self.check_site_topology(names, &next.names)?;
         self.check_force_removal(names, &next.given_up)?;
@@ -432,7 +464,7 @@ impl Edge {
         let mut turn = self.lock_for_change().await?;
         if !request.purge.is_empty() {
             let names = self.names();
-            let next = self.validate(&names, request)?.names;
+            let next = self.validate(&names, request).await?.names;
             self.quiesce_for_purge(&names, &next).await?;
         }
         let max_rate = NonZeroU64::new(request.max_rate);
@@ -443,7 +475,7 @@ impl Edge {
                 description,
                 given_up,
                 reply,
-            } = self.validate(&before, request)?;
+            } = self.validate(&before, request).await?;
             let change = Change::Topology {
                 topology: Arc::clone(next.topology()),
                 description,

@@ -9,6 +9,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::problem::{Place, Problem};
+use crate::limits::FIELD_PATH_BYTES_MAX;
 
 /// The line number of each value in a file, by path, such as `regions[0].name`. A table has the line of its
 /// header.
@@ -68,6 +69,8 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
         // visited later, so its path is the one that is kept for that range.
         spans.insert((span.start, span.end), path.to_owned());
     });
+    // The deserializer builds its own tree.
+    drop(table);
     let value = toml::from_str(text).map_err(|error| {
         let span = error.span().map(|span| (span.start, span.end));
         let field = span.and_then(|span| spans.get(&span));
@@ -76,15 +79,17 @@ pub(crate) fn read<T: DeserializeOwned>(file: &Path, text: &str) -> Result<(T, L
     Ok((value, lines))
 }
 
-/// Calls `found` with the path and the byte range of every value and every key, outer values first.
+/// Calls `found` with the path and the byte range of every value and every key, outer values first. Skips paths that are too long.
 fn walk(path: &str, table: &DeTable<'_>, found: &mut impl FnMut(&str, Range<usize>)) {
     for (key, value) in table {
         let path = match path {
             "" => key.get_ref().to_string(),
             _ => format!("{path}.{}", key.get_ref()),
         };
-        walk_value(&path, value, found);
-        found(&path, key.span());
+        if path.len() <= FIELD_PATH_BYTES_MAX {
+            walk_value(&path, value, found);
+            found(&path, key.span());
+        }
     }
 }
 
@@ -95,6 +100,7 @@ fn walk_value(
 ) {
     found(path, value.span());
     match value.get_ref() {
+        _ if path.len() > FIELD_PATH_BYTES_MAX => {}
         DeValue::Table(table) => walk(path, table, found),
         DeValue::Array(array) => {
             for (at, value) in array.iter().enumerate() {
@@ -125,4 +131,22 @@ pub(crate) fn text_of(
             line,
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_key_is_not_copied_for_each_of_its_values() {
+        let text = format!(
+            "{} = [1, 2]\nshort = [3]",
+            "k".repeat(FIELD_PATH_BYTES_MAX + 1)
+        );
+        let (_, lines) = read::<toml::Table>(Path::new("t"), &text).unwrap();
+        assert_eq!(
+            Vec::from_iter(lines.lines.into_keys()),
+            ["short", "short[0]"]
+        );
+    }
 }

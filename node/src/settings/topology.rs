@@ -21,6 +21,7 @@
 //! 12. `topology/regional.rs`: keyspaces with regional quorums.
 //! 13. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
 //! 14. `topology/tables.rs`: the settings that endanger DynamoDB tables.
+//! 15. `topology/size.rs`: the limits that apply before a file is parsed.
 
 pub(super) mod apply;
 pub(super) mod change;
@@ -32,6 +33,7 @@ pub(super) mod names;
 pub(super) mod numbers;
 pub(super) mod protection;
 mod regional;
+mod size;
 mod tables;
 mod values;
 pub(super) mod zones;
@@ -184,16 +186,7 @@ impl TopologySettings {
     fn region_problems(&self, problems: &mut Vec<Problem>) {
         let count = self.regions.len();
         if !(1..=REGIONS_MAX).contains(&count) {
-            // If there are too many regions, point to the first one over the limit.
-            let field = match count {
-                0 => "regions".to_owned(),
-                _ => format!("regions[{REGIONS_MAX}]"),
-            };
-            problems.push(Problem::new(
-                field,
-                format!("the topology has {count} regions"),
-                format!("define 1 to {REGIONS_MAX} regions"),
-            ));
+            problems.push(wrong_region_count(count));
         }
         let nodes = self.nodes().count();
         if let Some((at, _)) = self.nodes().nth(NODES_MAX) {
@@ -237,11 +230,7 @@ impl TopologySettings {
 
     fn keyspace_problems(&self, witnesses: &BTreeSet<String>, problems: &mut Vec<Problem>) {
         if self.keyspaces.len() > KEYSPACES_MAX {
-            problems.push(Problem::new(
-                format!("keyspaces[{KEYSPACES_MAX}]"),
-                format!("the topology has {} keyspaces", self.keyspaces.len()),
-                format!("define at most {KEYSPACES_MAX} keyspaces"),
-            ));
+            problems.push(too_many_keyspaces(self.keyspaces.len()));
         }
         let mut names = BTreeSet::new();
         for (at, keyspace) in self.keyspaces.iter().enumerate() {
@@ -281,7 +270,8 @@ impl TopologySettings {
             ));
         }
         let mut seen = BTreeSet::new();
-        for (at, name) in keyspace.regions.iter().enumerate() {
+        // A longer list already has an unknown or repeated region among these entries.
+        for (at, name) in keyspace.regions.iter().enumerate().take(REGIONS_MAX + 1) {
             let region_field = format!("{field}.regions[{at}]");
             check_unique(problems, &region_field, name, &mut seen);
             let Some(region) = self.regions.iter().find(|region| region.name == *name) else {
@@ -310,6 +300,27 @@ impl TopologySettings {
             problems.push(Problem::new(format!("{field}.replicas"), what, advice));
         }
     }
+}
+
+fn wrong_region_count(count: usize) -> Problem {
+    // If there are too many regions, point to the first one over the limit.
+    let field = match count {
+        0 => "regions".to_owned(),
+        _ => format!("regions[{REGIONS_MAX}]"),
+    };
+    Problem::new(
+        field,
+        format!("the topology has {count} regions"),
+        format!("define 1 to {REGIONS_MAX} regions"),
+    )
+}
+
+fn too_many_keyspaces(count: usize) -> Problem {
+    Problem::new(
+        format!("keyspaces[{KEYSPACES_MAX}]"),
+        format!("the topology has {count} keyspaces"),
+        format!("define at most {KEYSPACES_MAX} keyspaces"),
+    )
 }
 
 fn word_problems(field: &str, keyspace: &KeyspaceSettings) -> Vec<Problem> {

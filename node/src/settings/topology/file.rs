@@ -6,15 +6,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
+use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::protection;
 use super::protection::{KEYS_TYPE, Protection, Protections};
 use super::zones::{self, Zones};
+use super::{name_problem, protection, size, too_many_keyspaces, wrong_region_count};
+use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX};
 use crate::settings::lines::{self, text_of};
 use crate::settings::{
     KeyspaceSettings, Names, NodePool, NodeSettings, Place, Problem, RegionSettings, SettingsError,
@@ -355,6 +357,12 @@ impl NodePool {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn parse(&self, path: &Path, text: &str) -> Result<TopologySpec, SettingsError> {
+        size::check(text).map_err(|it| {
+            it.at(Place::File {
+                path: path.to_owned(),
+                line: 1,
+            })
+        })?;
         let (file, lines) = lines::read::<TopologyFile>(path, text)?;
         let located = |problem: Problem| {
             let place = lines.place(&problem.field);
@@ -367,7 +375,23 @@ impl NodePool {
 }
 
 impl TopologyFile {
+    /// Checks the sizes that would multiply, because each keyspace can get a copy of all region names.
+    fn check_sizes(&self) -> Result<(), Problem> {
+        if self.regions.len() > REGIONS_MAX {
+            return Err(wrong_region_count(self.regions.len()));
+        }
+        if self.keyspaces.len() > KEYSPACES_MAX {
+            return Err(too_many_keyspaces(self.keyspaces.len()));
+        }
+        let mut regions = self.regions.iter().enumerate();
+        let long = regions.find(|(_, it)| it.name.len() > NAME_BYTES_MAX);
+        let problem =
+            long.and_then(|(at, it)| name_problem(&format!("regions[{at}].name"), &it.name));
+        problem.map_or(Ok(()), Err)
+    }
+
     fn described(self, pool: &NodePool) -> Result<TopologySpec, Problem> {
+        self.check_sizes()?;
         let all: Vec<String> = self.regions.iter().map(|it| it.name.clone()).collect();
         let witnesses = self.regions.iter().filter(|it| it.serves == Some(false));
         let witnesses = witnesses.map(|it| it.name.clone()).collect();

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_consistency::limits::KEY_BYTES_MAX;
 
 use super::{KeyspaceSettings, TopologySettings};
+use crate::limits::NAME_BYTES_MAX;
 use crate::settings::problem::Problem;
 
 /// The type of a keyspace that holds an encryption key for each data subject.
@@ -132,7 +133,9 @@ fn of_part(
     let (field, ours, theirs) = alike.into_iter().find(|(_, a, b)| a != b)?;
     Some((
         field,
-        format!("this part uses {ours}, but its parent keyspace `{name}` uses {theirs}"),
+        format!(
+            "this part uses {ours}, but its parent keyspace `{name}` uses {theirs:.NAME_BYTES_MAX$}"
+        ),
         "use the same value in both keyspaces",
     ))
 }
@@ -186,7 +189,9 @@ fn of_encryption(
         .iter()
         .find(|it| !keyspace.regions.contains(it))?;
     wrong(
-        format!("home region `{home}` holds the encryption keys but does not hold this keyspace"),
+        format!(
+            "home region `{home:.NAME_BYTES_MAX$}` holds the encryption keys but does not hold this keyspace"
+        ),
         "add the region to `regions`",
     )
 }

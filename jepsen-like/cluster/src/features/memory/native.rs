@@ -84,15 +84,22 @@ fn rejected_only(message: &str) -> Option<Examples> {
         "ConfirmTimeRequest" => it.illegal("a wrong time", json!({"calendar_time_ms": 1})),
         "ApplyTopologyRequest" => {
             let values = list(4097, |_| json!("a=1"));
+            let plan = |file: String| json!({"plan_only": true, "file": file});
             let file = format!("x=[{}]", "{a=0},".repeat(174_000));
             it.illegal(
                 "4,097 values",
                 json!({"if_epoch": 999, "plan_only": true, "set": values}),
             )
+            .illegal("a file of small tables", plan(file))
             .illegal(
-                "a file of small tables",
-                json!({"plan_only": true, "file": file}),
+                "the most tables that are parsed",
+                plan(format!("x=[{}]", "{a=0},".repeat(19_000))),
             )
+            .illegal(
+                "a long key with many values",
+                plan(format!("{}=[{}]", "k".repeat(500_000), "0,".repeat(60_000))),
+            )
+            .illegal("a file of empty lines", plan("\n".repeat(1 << 20)))
         }
         "SetAccessRequest" => {
             let rules = |count: usize| format!(r#"{{"roles":[{}0]}}"#, r#"{"a":0},"#.repeat(count));
