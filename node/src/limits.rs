@@ -727,6 +727,9 @@ pub const ROTATION_LOOKED_AT: Duration = Duration::from_secs(1);
 /// node reads.
 pub const ACCESS_BYTES_MAX: usize = 256 << 10;
 
+/// The most bytes of JSON, without whitespace, that a node parses as new access rules. The headroom allows for explicit default values.
+pub(crate) const ACCESS_INPUT_BYTES_MAX: usize = 4 * ACCESS_BYTES_MAX;
+
 /// The most roles in the access rules.
 pub const ROLES_MAX: usize = 256;
 

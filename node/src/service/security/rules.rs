@@ -18,12 +18,33 @@ use crate::access::{Denial, Principal};
 use crate::cipher::sha256;
 use crate::dates::Dates;
 use crate::failure::Failure;
-use crate::limits::{ACCESS_ASKED_EVERY, DEFAULT_LEVELS_INTERVAL};
+use crate::limits::{
+    ACCESS_ASKED_EVERY, ACCESS_BYTES_MAX, ACCESS_INPUT_BYTES_MAX, DEFAULT_LEVELS_INTERVAL,
+};
 use crate::service::Edge;
 use crate::wire;
 
 /// How long the first rules wait for an unreachable node. A node that has just connected counts as unreachable until its first heartbeat.
 const FIRST_RULES_PATIENCE: Duration = Duration::from_secs(1);
+
+/// Parses the rules of a request. Rules that are far too large are rejected at once, because their parsed form is not charged to the
+/// memory budget.
+fn parse_requested(json: &str) -> Result<Rules, String> {
+    let too_large = || {
+        format!(
+            "the access rules have more than {ACCESS_BYTES_MAX} bytes as JSON; remove users, tokens or grants"
+        )
+    };
+    if json.bytes().filter(|it| !it.is_ascii_whitespace()).count() > ACCESS_INPUT_BYTES_MAX {
+        return Err(too_large());
+    }
+    let rules = Rules::from_json(json.as_bytes())?;
+    // Rules that are only a little too large are reported together with their other problems.
+    match rules.to_json().len() > 2 * ACCESS_BYTES_MAX {
+        true => Err(too_large()),
+        false => Ok(rules),
+    }
+}
 
 impl Document for Rules {
     const KEY: &str = "access";
@@ -140,7 +161,7 @@ impl Edge {
         request: v1::SetAccessRequest,
     ) -> Result<v1::AccessReply, Failure> {
         let wrong = |why: String| Failure::invalid("rules", why);
-        let mut next = Rules::from_json(request.rules.as_bytes()).map_err(wrong)?;
+        let mut next = parse_requested(&request.rules).map_err(wrong)?;
         let replaced = next.version;
         next.version = replaced.saturating_add(1);
         if replaced == 0 {
@@ -243,5 +264,18 @@ impl Edge {
                 open.join(", ")
             ),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn size_of_requested_rules_is_checked_before_parsing_and_excludes_whitespace() {
+        let error = parse_requested(&"[".repeat(ACCESS_INPUT_BYTES_MAX + 1)).unwrap_err();
+        assert!(error.contains("have more than"), "{error}");
+        let padded = Rules::default().to_json() + &" ".repeat(ACCESS_INPUT_BYTES_MAX);
+        assert_eq!(parse_requested(&padded), Ok(Rules::default()));
     }
 }

@@ -103,8 +103,10 @@ fn rejected_only(message: &str) -> Option<Examples> {
         }
         "SetAccessRequest" => {
             let rules = |count: usize| format!(r#"{{"roles":[{}0]}}"#, r#"{"a":0},"#.repeat(count));
+            let grants = vec![r#"{"may":[]}"#; 1_000_000].join(",");
             it.illegal("rules of small objects", json!({"rules": rules(32_000)}))
                 .illegal("rules that are too large", json!({"rules": rules(500_000)}))
+                .illegal("a million grants", json!({"rules": format!(r#"{{"format":1,"version":1,"roles":{{"a":[{grants}]}}}}"#)}))
         }
         _ => return None,
     })
