@@ -155,7 +155,7 @@ use crate::store::{Store, StoreError, View};
 
 pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
 pub(crate) use self::budget::{
-    Budget, BudgetPart, Charge, GroupMemory, RequestMemory, Transfer, Transfers,
+    Behind, Budget, BudgetPart, Charge, GroupMemory, ReadAhead, RequestMemory, Transfer, Transfers,
 };
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;

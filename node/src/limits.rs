@@ -136,6 +136,15 @@ pub(crate) const BUDGET_RESERVE_BYTES: usize = 4 << 20;
 /// The most bytes in the bodies of all requests that wait for a charge. With it, 32 clients can write the largest value at once.
 pub(crate) const BUDGET_UNREAD_BYTES: usize = 32 << 20;
 
+/// The bytes that all connections together may read ahead of their Pipes. Four Pipes can then fill their HTTP/2 windows.
+pub(crate) const READ_AHEAD_BYTES_MAX: usize = 4 * STREAM_WINDOW_BYTES as usize;
+
+/// How often a connection that has paused reading checks whether it must continue. A reply can wait for twice this time.
+pub(crate) const READ_PAUSE_CHECK_EVERY: Duration = Duration::from_millis(25);
+
+/// The longest pause of a connection, during which its pings and other calls stay unread. It covers the longest wait of one request.
+pub(crate) const READ_PAUSE_MAX: Duration = MEMORY_WAIT_MAX;
+
 /// The largest charge that can use the reserve, in bytes. It covers a put or get of about 14 KiB.
 pub(crate) const SMALL_CHARGE_BYTES_MAX: usize = 32 << 10;
 

@@ -11,7 +11,7 @@ use hansa_certs::{Kind, dns_name};
 use hansa_consistency::key::NodeId;
 
 use crate::cipher::{fingerprint, sha256};
-use crate::driver::{Caller, Transfers};
+use crate::driver::{Caller, ReadAhead, Transfers};
 use crate::settings::Names;
 
 /// The authenticated identity of the other end of a connection.
@@ -35,6 +35,8 @@ pub(crate) struct Credentials {
     pub(crate) connection: Caller,
     /// The connection's unfinished transfers, which reveal a stalled client.
     pub(crate) transfers: Arc<Transfers>,
+    /// The bytes that the connection has read ahead of its Pipes.
+    pub(crate) read_ahead: Arc<ReadAhead>,
     /// The SHA-256 of the certificate's public key.
     pub(super) fingerprint: Option<Arc<str>>,
     /// The names in the certificate.
@@ -57,6 +59,7 @@ impl Credentials {
             who,
             connection: Caller::fresh(),
             transfers: Arc::default(),
+            read_ahead: Arc::default(),
             fingerprint: certificate.and_then(fingerprint).map(Arc::from),
             certified: certificate.map(|it| names_in(&it.into()).into()),
             is_remote_plaintext: false,

@@ -6,9 +6,11 @@
 //! In each part, small charges come from a reserve that needs no lock. All other charges are divided among the callers by [`Shares`].
 //!
 //! `budget/request.rs` holds the charges of one request, and `budget/group.rs` the charge of a group of transactions.
-//! `budget/transfers.rs` detects clients that keep charges by stalling.
+//! `budget/transfers.rs` detects clients that keep charges by stalling. `budget/read_ahead.rs` limits the bytes behind the
+//! waiting requests of Pipes.
 
 mod group;
+mod read_ahead;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::timeout;
 
 pub(crate) use self::group::GroupMemory;
+pub(crate) use self::read_ahead::{Behind, ReadAhead};
 pub(crate) use self::request::RequestMemory;
 pub(crate) use self::transfers::{Transfer, Transfers};
 use super::caller::{Caller, Shares};
@@ -53,6 +56,8 @@ pub(crate) struct Budget {
     transactions: Pool,
     /// One permit for each byte of the bodies of the requests that wait for a charge.
     unread: Semaphore,
+    /// The bytes that connections have read ahead of their Pipes.
+    pub(crate) read_ahead: Arc<AtomicUsize>,
     /// The total of all charges.
     charged: Gauge,
 }
@@ -156,6 +161,7 @@ impl Budget {
             replies: Pool::new(),
             transactions: Pool::new(),
             unread: Semaphore::new(BUDGET_UNREAD_BYTES),
+            read_ahead: Arc::default(),
             charged,
         })
     }

@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::reader::{PREFIX_BYTES, Protobuf, Reader, Start, malformed, prefix};
 use super::schema::{Call, keyspace_in};
 use crate::access::{Credentials, Principal, Who};
-use crate::driver::RequestMemory;
+use crate::driver::{Behind, Budget, RequestMemory};
 use crate::failure::Failure;
 use crate::limits::{MEMORY_WAIT_MAX, MESSAGE_BYTES_MAX, PIPE_CHUNK_BYTES, PIPE_TURN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
@@ -41,7 +41,7 @@ pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Req
         gate: gate.clone(),
         call,
         shown: shown.clone(),
-        reader: Reader::new(body),
+        reader: Reader::new(track_backlog(body, gate.edge.budget(), &shown)),
         principal: None,
         identified_ago: 0,
         was_rejected: false,
@@ -61,6 +61,24 @@ pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Req
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
+}
+
+/// Marks the Pipe as behind from each chunk of its body until it waits for the next one.
+fn track_backlog(body: Body, budget: &Budget, shown: &Credentials) -> Body {
+    let (connection, total) = (
+        Arc::clone(&shown.read_ahead),
+        Arc::clone(&budget.read_ahead),
+    );
+    let mut chunks = body.into_data_stream();
+    let mut behind: Option<Behind> = None;
+    Body::from_stream(stream::poll_fn(move |context| {
+        let next = chunks.poll_next_unpin(context);
+        let has_chunk = matches!(next, Poll::Ready(Some(Ok(_))));
+        if has_chunk != behind.is_some() {
+            behind = has_chunk.then(|| connection.fall_behind(&total));
+        }
+        next.map_err(axum::Error::into_inner)
+    }))
 }
 
 struct Intake {
@@ -214,4 +232,30 @@ fn encode(reply: &v1::PipeReply, chunk: &mut Vec<u8>) -> Result<(), Status> {
     chunk.extend_from_slice(&prefix(length));
     reply.encode_raw(chunk);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use futures_util::FutureExt as _;
+    use prometheus_client::metrics::gauge::Gauge;
+
+    use super::*;
+
+    #[test]
+    fn pipe_is_behind_until_it_waits_for_bytes() {
+        let (budget, shown) = (
+            Budget::new(Gauge::default()),
+            Credentials::secured(Who::Anybody, None),
+        );
+        let sent =
+            stream::iter([Ok::<_, Status>(Bytes::from_static(b"a"))]).chain(stream::pending());
+        let mut chunks = track_backlog(Body::from_stream(sent), &budget, &shown).into_data_stream();
+        assert!(chunks.next().now_or_never().is_some());
+        shown.read_ahead.count(100);
+        assert_eq!(budget.read_ahead.load(Ordering::Relaxed), 100);
+        assert!(chunks.next().now_or_never().is_none());
+        assert_eq!(budget.read_ahead.load(Ordering::Relaxed), 0);
+    }
 }

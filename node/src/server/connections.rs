@@ -394,7 +394,11 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         this.check_expiry(context)?;
-        Pin::new(&mut this.stream).poll_read(context, into)
+        let (shown, before) = (&this.shown, into.filled().len());
+        ready!(shown.read_ahead.poll_ready(context, &shown.transfers));
+        ready!(Pin::new(&mut this.stream).poll_read(context, into))?;
+        shown.read_ahead.count(into.filled().len() - before);
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -30,6 +30,12 @@ impl Transfers {
         }
     }
 
+    pub(super) fn has_unfinished(&self) -> bool {
+        self.unfinished
+            .iter()
+            .any(|it| it.load(Ordering::Relaxed) > 0)
+    }
+
     /// Ends a period, and returns whether a transfer has lasted for all of it.
     pub(crate) fn end_period(&self) -> bool {
         let previous = 1 - self.period.load(Ordering::Relaxed);
