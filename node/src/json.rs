@@ -24,7 +24,7 @@ use serde::de::DeserializeSeed as _;
 use serde_json::{Value, json};
 
 use self::unique::UniqueMembers;
-use crate::limits::{JSON_OBJECT_BYTES, LIST_SCALAR_BYTES};
+use crate::limits::{JSON_OBJECT_BYTES, LIST_SCALAR_BYTES, QUOTED_CHARS_MAX};
 
 /// The serialization options. Default values are included, so that a reader sees all fields.
 const WRITTEN: SerializeOptions = SerializeOptions::new()
@@ -71,7 +71,7 @@ pub(crate) fn parse(body: &[u8], strictness: Strictness) -> Result<Value, String
         }
     };
     parsed.map_err(|error| match error.is_data() && !path.is_empty() {
-        true => format!("{path}: the member is repeated; give it only once"),
+        true => format!("{path:.QUOTED_CHARS_MAX$}: the member is repeated; give it only once"),
         false => format!("the request body is not valid JSON: {error}"),
     })
 }
@@ -168,7 +168,7 @@ fn translate(
     let is_strict = strictness == Strictness::Strict;
     let mut given: Vec<(&String, FieldDescriptor)> = Vec::new();
     for (name, value) in members {
-        let invalid = |why: &str| (name.clone(), why.to_owned());
+        let invalid = |why: &str| (format!("{name:.QUOTED_CHARS_MAX$}"), why.to_owned());
         let by_name = message.get_field_by_name(name);
         let Some(field) = by_name.or_else(|| message.get_field_by_json_name(name)) else {
             return Err(invalid(
@@ -250,6 +250,8 @@ fn check_scalar(field: &FieldDescriptor, value: &mut Value) -> Result<(), String
 fn to_protobuf(field: &FieldDescriptor, value: &mut Value) -> Result<(), String> {
     match (&field.kind(), &*value) {
         (_, Value::Null) => {}
+        // The deserializer rejects this string, and would quote all of it.
+        (Kind::Bool, Value::String(text)) => *value = format!("{text:.QUOTED_CHARS_MAX$}").into(),
         (Kind::Bytes, Value::String(text)) => *value = STANDARD.encode(text).into(),
         (Kind::Bytes, _) => {
             let inner = value.as_object().filter(|it| it.len() == 1);
@@ -262,7 +264,7 @@ fn to_protobuf(field: &FieldDescriptor, value: &mut Value) -> Result<(), String>
             let Some((_, name)) = known else {
                 let all: Vec<_> = words.iter().map(|(word, _)| word.as_str()).collect();
                 return Err(format!(
-                    "`{word}` is not a valid value; expected one of {}",
+                    "`{word:.QUOTED_CHARS_MAX$}` is not a valid value; expected one of {}",
                     all.join(", ")
                 ));
             };
@@ -367,6 +369,24 @@ mod tests {
             "options.fields[1]: invalid type",
         );
         wrong(json!([]), "expected");
+    }
+
+    #[test]
+    fn errors_quote_only_the_start_of_a_long_string() {
+        let (messages, long) = (Messages::new().unwrap(), "\x7f".repeat(10_000));
+        for request in [
+            json!({"ping": long}),
+            json!({"id": long}),
+            json!({"get": long}),
+            json!({"get": {"key": {"base64": long}}}),
+            json!({"get": {"options": {"level": long}}}),
+            json!({long.as_str(): 1}),
+        ] {
+            let why = messages
+                .read::<v1::PipeRequest>("PipeRequest", request)
+                .unwrap_err();
+            assert!(why.len() < 8 * QUOTED_CHARS_MAX, "{why}");
+        }
     }
 
     #[test]
