@@ -38,6 +38,10 @@ pub(crate) const STREAM_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// The body of a compressed request after decompression. An uncompressed body has the same limit.
 pub(crate) const DECOMPRESSED_BODY_BYTES_MAX: usize = 16 << 20;
 
+/// A string in the JSON of a request, after unescaping. It fits the largest expression values in Base64. Serde's error quotes a string that has
+/// the wrong type at up to six times its size.
+pub(crate) const STRING_BYTES_MAX: usize = 3 << 20;
+
 /// The memory of the trees of items and expression values, as a multiple of their JSON. The worst known case is about 13.
 pub(crate) const ITEM_EXPANSION: usize = 16;
 /// The same multiple for requests without items, which are parsed into general JSON trees.

@@ -10,9 +10,9 @@ use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use crate::error::Result;
+use crate::error::{Result, ensure, invalid};
 use crate::item::{self, pass};
-use crate::limits::KEPT_PART_BYTES_MAX;
+use crate::limits::{KEPT_PART_BYTES_MAX, STRING_BYTES_MAX};
 use crate::native::lock;
 
 /// Longer JSON is parsed while another thread takes over the runtime's tasks.
@@ -27,7 +27,41 @@ fn parse_with<T>(json: &[u8], parser: fn(&[u8]) -> Result<T>) -> Result<T> {
 
 /// Parses the body of a request.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    parse_with(body, item::parse::<T>)
+    parse_with(body, |json| {
+        ensure!(
+            json.len() <= STRING_BYTES_MAX || longest_string(json) <= STRING_BYTES_MAX,
+            invalid(format!(
+                "Item size has exceeded the maximum allowed size: a string can have at most {STRING_BYTES_MAX} bytes"
+            ))
+        );
+        item::parse::<T>(json)
+    })
+}
+
+/// The length of the longest complete string, in which each escape counts as one byte.
+fn longest_string(json: &[u8]) -> usize {
+    // `start` moves forward with each escape, and `escaped` is the position of the byte after its backslash.
+    let (mut longest, mut start, mut escaped) = (0, None::<usize>, None);
+    for at in memchr::memchr2_iter(b'"', b'\\', json) {
+        match (json[at], start) {
+            _ if escaped == Some(at) => {}
+            (b'"', None) => start = Some(at + 1),
+            (b'"', Some(from)) => {
+                longest = at.saturating_sub(from).max(longest);
+                start = None;
+            }
+            _ => {
+                let saved = if json.get(at + 1) == Some(&b'u') {
+                    5
+                } else {
+                    1
+                };
+                start = start.map(|it| it + saved);
+                escaped = Some(at + 1);
+            }
+        }
+    }
+    longest
 }
 
 fn is_small(json: &RawValue) -> bool {
@@ -181,6 +215,22 @@ mod tests {
                 (length, Vec::from_iter(0..kept))
             );
         }
+    }
+
+    #[test]
+    fn escapes_count_once_in_the_length_of_a_string() {
+        assert_eq!(longest_string(br#"{"a":"\"\\\u0041b",     "cd":"\\"}"#), 4);
+    }
+
+    #[test]
+    fn oversized_string_is_rejected_before_serde_quotes_it() {
+        let json = format!(r#"{{"a":"{}"}}"#, "\x7f".repeat(STRING_BYTES_MAX + 1));
+        let error = parse::<BTreeMap<String, bool>>(json.as_bytes()).unwrap_err();
+        assert!(
+            error.message.contains("a string can have at most"),
+            "{}",
+            error.message
+        );
     }
 
     #[test]
