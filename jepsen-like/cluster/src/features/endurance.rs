@@ -1,4 +1,4 @@
-//! The endurance run: under a steady load on a bounded set of keys, the memory, disk use and open files of each node level off.
+//! The endurance run: under a steady load with a bounded amount of live data, the memory, disk use and open files of each node level off.
 //!
 //! | Module | Contents |
 //! | --- | --- |
@@ -34,8 +34,12 @@ const BACKUPS: u32 = 12;
 /// shorter run, steady growth stays within the allowed amounts.
 const DURATION_MIN: Duration = Duration::from_secs(30 * 60);
 
-/// The change history is full well within the first third of an hour, which is not judged.
-const HISTORY: [(&str, &str); 2] = [("HANSA_HISTORY", "5m"), ("HANSA_HISTORY_BYTES", "64MiB")];
+/// The change history and the cache are full well within the first third of an hour, which is not judged.
+const SETTINGS: [(&str, &str); 3] = [
+    ("HANSA_HISTORY", "5m"),
+    ("HANSA_HISTORY_BYTES", "64MiB"),
+    ("HANSA_CACHE", "16MiB"),
+];
 
 /// The space of one record of the table's stream. Records are kept for 24 hours, so they accumulate throughout a run.
 const STREAM_RECORD_BYTES: u64 = 1024;
@@ -52,7 +56,7 @@ pub(crate) async fn run(options: &Options, duration: Duration, rate: u32) -> Res
     plan.spec.shards = Some(load::SHARDS.into());
     plan.extras.keyspaces = Some(own_keyspaces(&plan.spec) + &load::keyspaces());
     plan.extras.has_dynamodb = true;
-    plan.extras.variables = HISTORY.to_vec();
+    plan.extras.variables = SETTINGS.to_vec();
     let mut run = Run::start(options, plan).await?;
     let endured = endure(&mut run.stage, duration, rate).await;
     let (target, _) = run.end_workloads()?;

@@ -25,9 +25,13 @@ const EXPIRING: &str = "expiring";
 const ACCOUNTS: &str = "accounts";
 const TABLE: &str = "streamed";
 
-/// The keys of each keyspace. At the default rate, the load reaches nearly all of them during the warm-up.
+/// The reused keys of each keyspace. At the default rate, the load reaches nearly all of them during the warm-up.
 const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 1000;
+
+/// The size of a key that is written and deleted once. At the default rate, uncollected tombstones then exceed the allowed growth of the disk.
+const DELETED_KEY_BYTES: usize = 2048;
+const EXPIRING_KEY_BYTES: usize = 16;
 const TTL: Duration = Duration::from_secs(30);
 
 /// The requests per second of one client. It leaves time for the round trips of a transaction.
@@ -75,6 +79,13 @@ pub(super) struct Counts(BTreeMap<Activity, Count>);
 pub(super) fn keyspaces() -> String {
     let all = [(PLAIN, ""), (EXPIRING, ""), (ACCOUNTS, STRONG_ONLY)];
     String::from_iter(all.map(|(name, more)| keyspace_text(name, "register", SHARDS, more)))
+}
+
+/// Returns a random key, which does not compress and in practice never repeats.
+fn new_key(random: &mut Random, bytes: usize) -> String {
+    (0..bytes)
+        .map(|_| char::from(b'a' + random.below(26) as u8))
+        .collect()
 }
 
 pub(super) struct Load {
@@ -224,12 +235,17 @@ impl Load {
                     self.record(Activity::Get, get.await.map(|_| 1))?;
                 }
                 10..13 => {
+                    let key = new_key(&mut random, DELETED_KEY_BYTES);
+                    let put = client
+                        .put(PLAIN, key.clone(), "v")
+                        .level(Consistency::Eventual);
+                    self.record(Activity::Put, put.await.map(|_| 1))?;
                     let delete = client.delete(PLAIN, key).level(Consistency::Eventual);
                     self.record(Activity::Delete, delete.await.map(|_| 1))?;
                 }
                 13..18 => {
                     let put = client
-                        .put(EXPIRING, key, value)
+                        .put(EXPIRING, new_key(&mut random, EXPIRING_KEY_BYTES), value)
                         .level(Consistency::Eventual);
                     self.record(Activity::ExpiringPut, put.ttl(TTL).await.map(|_| 1))?;
                 }
