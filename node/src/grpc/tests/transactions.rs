@@ -538,7 +538,7 @@ async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
 #[tokio::test]
 async fn transaction_whose_values_can_never_fit_is_invalid_and_smaller_ones_succeed() {
     let node = start().await;
-    let count = (crate::limits::TRANSACTION_GROUP_READ_BYTES_MAX >> 20) + 1;
+    let count = (TRANSACTION_GROUP_READ_BYTES_MAX >> 20) + 1;
     let value = v1::transact_item::Change::Put(vec![b'x'; 1 << 20].into());
     for number in 0..count {
         let mut put = request(json!([{"key": number.to_string()}]));
