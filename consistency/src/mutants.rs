@@ -1353,6 +1353,8 @@ rules! {
     SharedEntryRepeatsPut: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
     /// A replica learns only the first request ID of a log entry that the puts of a batch write share.
     SharedEntryHidesRequests: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
+    /// The puts of a batch write that share a log entry get the same timestamp and etag.
+    SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -49,7 +49,7 @@ pub struct Change {
 /// entries of one origin are applied in sequence order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The timestamp of the write. It increases along an origin's log.
+    /// The timestamp of the write, or of the last put if the puts of a batch write share the entry. It increases along an origin's log.
     pub hlc: Hlc,
     /// The session context of the client that wrote the entry: the writes on which this entry causally depends.
     pub deps: Context,
@@ -94,6 +94,23 @@ impl Entry {
             });
             std::iter::once(first).chain(further)
         })
+    }
+
+    /// The timestamp that a change would have in an entry of its own. Each put of a shared entry has its own, unless the entry was
+    /// appended again after a seal, which gives all of them one new timestamp.
+    #[doc(hidden)]
+    pub fn hlc_of(&self, change: &Change) -> Hlc {
+        let written = |it: &Change| it.state.stamp().map(|stamp| stamp.hlc);
+        let has_own = self.extension.starts_with(&SHARED)
+            && self.changes.last().and_then(written) == Some(self.hlc);
+        written(change).filter(|_| has_own).unwrap_or(self.hlc)
+    }
+
+    /// The timestamp of the first change. A closed timestamp must stay below it until the entry is applied, because tombstone collection
+    /// and restores assume that every version up to a closed timestamp has arrived.
+    #[doc(hidden)]
+    pub fn first_hlc(&self) -> Hlc {
+        self.changes.first().map_or(self.hlc, |it| self.hlc_of(it))
     }
 
     /// The time from which the changes count in a backup.
@@ -332,6 +349,41 @@ crate::codec::round_trip::round_trip_tests!(RequestId, Change, Entry, Record);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::version::{Dot, Stamp};
+
+    #[test]
+    fn only_the_puts_of_a_shared_entry_have_their_own_timestamps() {
+        let put = |hlc: u64| {
+            let stamp = Stamp {
+                strong_version: 0,
+                hlc: Hlc(hlc),
+                tag: Tag::Entry(Dot {
+                    origin: Ballot::ZERO.origin,
+                    seq: 1,
+                }),
+            };
+            Change {
+                row: Row::FIRST,
+                state: State::written(stamp, None, None),
+                chosen: Ballot::ZERO,
+            }
+        };
+        let times = |hlc: u64, extension: Bytes| {
+            let entry = Entry {
+                hlc: Hlc(hlc),
+                deps: Context::new(),
+                request: None,
+                changes: vec![put(4), put(5), put(6)],
+                extension,
+            };
+            (entry.first_hlc().0, entry.hlc_of(&entry.changes[1]).0)
+        };
+        let shared = Entry::extension_for_sessions(&[]);
+        assert_eq!(times(6, shared.clone()), (4, 5));
+        // The entry was appended again after a seal.
+        assert_eq!(times(9, shared), (9, 9));
+        assert_eq!(times(6, Bytes::new()), (6, 6));
+    }
 
     #[test]
     fn a_shared_entry_lists_its_requests_and_is_not_taken_for_a_transaction() {

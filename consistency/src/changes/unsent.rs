@@ -119,8 +119,8 @@ impl ChangeReader<'_> {
             State::Register(register) if !is_hub(register.marker.writer()) => {
                 // A strong operation logs the row's version again, and an eventual write can lose to a concurrent strong write. The hub
                 // orders writes by their position, so it must get neither.
-                let is_repeat =
-                    matches!(register.marker.tag, Tag::Entry(_)) && register.marker.hlc != hlc;
+                let is_repeat = matches!(register.marker.tag, Tag::Entry(_))
+                    && register.marker.hlc != entry.hlc_of(change);
                 let had_no_effect = self
                     .record(&change.row)?
                     .is_some_and(|it| it.touched.newest() < hlc);

@@ -290,7 +290,7 @@ impl Replica {
                     origin,
                     seq: own.seq,
                 };
-                recomputed.insert(own.entry.hlc, *shard, dot, own.record.len());
+                recomputed.insert(own.entry.first_hlc(), *shard, dot, own.record.len());
                 // A seal can remove or replace the stored entries of a node that has not resumed its term yet.
                 if self.votes() && self.may_commit(*shard) && own.seq <= held.logged(origin) {
                     let stored =

@@ -274,11 +274,11 @@ impl Replica {
         }
         let origin = self.open_origin(turn);
         self.advance_clock(request.context.newest())?;
-        let hlc = self.clock.tick(turn.now);
+        let mut hlc = self.clock.tick(turn.now);
         let seq = self.next_seq(shard, origin);
         let dot = Dot { origin, seq };
         let (changes, answer) = match &request.command {
-            _ if request.shares_entry() => self.shared_changes(turn, request, dot, hlc)?,
+            _ if request.shares_entry() => self.shared_changes(turn, request, dot, &mut hlc)?,
             Command::Atomic(_, parts) => self.all_changes(turn, request, parts, dot, hlc)?,
             _ => {
                 let (change, answer) = self.row_change(turn, request, &row, dot, hlc)?;
@@ -374,8 +374,9 @@ impl Replica {
             request: request.request_id,
             changes,
             extension: match request.item_sessions.split_first() {
-                Some((_, further)) if request.shares_entry() && request.request_id.is_some() => {
-                    Entry::extension_for_sessions(further)
+                Some((_, further)) if request.shares_entry() => {
+                    let listed = request.request_id.map(|_| further);
+                    Entry::extension_for_sessions(listed.unwrap_or_default())
                 }
                 _ => Bytes::new(),
             },

@@ -10,6 +10,8 @@
 //! - A shared entry contains only puts that this replica has not accepted or forwarded before.
 //! - The writer remembers the request ID of each put, and the entry tells all other replicas about each ID. A put is therefore retried like
 //!   one that was sent alone.
+//! - Each put has its own timestamp, and so its own etag. The entry has the last of these timestamps. Puts of siblings share no
+//!   entry, because the etag of a sibling depends only on its log position.
 
 use crate::clock::Hlc;
 use crate::key::Row;
@@ -18,6 +20,7 @@ use crate::mutants::Mutant;
 use crate::record::{Change, RequestId};
 use crate::request::{Found, Level, ScannedRow};
 use crate::session::Context;
+use crate::topology::ValueType;
 use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 use crate::version::Dot;
 
@@ -66,12 +69,14 @@ fn id_of(request: &Request, session: u64) -> Option<RequestId> {
 
 impl Replica {
     /// Computes the changes of a shared entry, and an answer that lists each row with its etag. Nothing is written yet.
+    ///
+    /// `hlc` is the timestamp of the first put, and is advanced to that of the last put.
     pub(super) fn shared_changes(
         &mut self,
         turn: &mut Turn<'_>,
         request: &Request,
         dot: Dot,
-        hlc: Hlc,
+        hlc: &mut Hlc,
     ) -> Result<(Vec<Change>, Answer), Refusal> {
         let puts = request.command.parts();
         let (mut changes, mut rows) = (
@@ -90,11 +95,15 @@ impl Replica {
             alone.request_id = id_of(request, *session);
             let is_new =
                 self.is_new_request(&alone) || self.rules.broken(Mutant::SharedEntryRepeatsPut);
-            if !is_new || admission::check(&self.topology, &alone).is_err() {
+            let is_register = self.topology.holds(row) == Some(ValueType::Register);
+            if !is_new || !is_register || admission::check(&self.topology, &alone).is_err() {
                 return Err(not_shared());
             }
+            if !changes.is_empty() && !self.rules.broken(Mutant::SharedEntryRepeatsEtag) {
+                *hlc = self.clock.tick(turn.now);
+            }
             let Ok((change, Answer::Written { etag, .. })) =
-                self.row_change(turn, &alone, row, dot, hlc)
+                self.row_change(turn, &alone, row, dot, *hlc)
             else {
                 return Err(not_shared());
             };

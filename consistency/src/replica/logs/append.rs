@@ -54,7 +54,7 @@ impl Replica {
         }
         let origin = self.open_origin(turn);
         self.note_assigned(shard);
-        self.membership.note_own_entry(entry.hlc);
+        self.membership.note_own_entry(entry.first_hlc());
         let me = self.me.node;
         let term = self.roster_term(shard);
         let is_enough = self
@@ -85,7 +85,7 @@ impl Replica {
         }
         self.logs
             .uncommitted
-            .insert(own.entry.hlc, shard, dot, own.record.len());
+            .insert(own.entry.first_hlc(), shard, dot, own.record.len());
         turn.move_log(shard, origin);
         held.uncommitted.push(origin, own);
         if alone {
@@ -284,7 +284,7 @@ impl Replica {
             return taken;
         };
         while let Some(own) = held.uncommitted.pop_first(origin, upto) {
-            let (hlc, seq) = (own.entry.hlc, own.seq);
+            let (hlc, seq) = (own.entry.first_hlc(), own.seq);
             self.logs
                 .uncommitted
                 .remove(hlc, shard, Dot { origin, seq });
@@ -578,7 +578,7 @@ impl Replica {
                     };
                     self.logs
                         .uncommitted
-                        .insert(entry.hlc, *shard, dot, record.len());
+                        .insert(entry.first_hlc(), *shard, dot, record.len());
                     held.uncommitted
                         .push(*origin, OwnEntry { seq, entry, record });
                 }

@@ -208,7 +208,7 @@ impl Replica {
             changes = changes.get(..1).unwrap_or_default();
         }
         for change in changes {
-            if self.copy_has_settled(&change.row, entry.hlc) {
+            if self.copy_has_settled(&change.row, entry.hlc_of(change)) {
                 continue;
             }
             match turn.take_row(&change.row) {

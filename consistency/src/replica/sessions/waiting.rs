@@ -67,7 +67,11 @@ impl Replica {
         if node == self.me.node {
             // This node's own writes are complete up to its oldest uncommitted entry. Timestamps increase along a log, so only the first
             // uncommitted entry of each log matters.
-            let first = |origin: &Origin| held.uncommitted.first(*origin).map(|it| it.entry.hlc);
+            let first = |origin: &Origin| {
+                held.uncommitted
+                    .first(*origin)
+                    .map(|it| it.entry.first_hlc())
+            };
             let uncommitted = self.logs.origins().iter().filter_map(first).min();
             let before = uncommitted.map_or(Hlc(u64::MAX), |first| Hlc(first.0 - 1));
             let before = before.min(self.own_closed_timestamp_limit(shard));

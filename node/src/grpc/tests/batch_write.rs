@@ -144,9 +144,13 @@ async fn batch_write_logs_the_puts_to_one_shard_together_and_answers_their_retri
     let mut batch = puts(0, 3, 10);
     batch.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
     let first = kv.batch_write(batch.clone()).await.unwrap().into_inner();
-    // An etag names the log entry of its write.
-    let etag = &first.results[0].etag;
-    assert!(!etag.is_empty() && first.results.iter().all(|it| it.etag == *etag));
+    // An etag starts with the strong version and the timestamp of its write, and then names the log entry.
+    assert_eq!(first.results.len(), 3);
+    for pair in first.results.windows(2) {
+        let (one, next) = (pair[0].etag.split_at(12), pair[1].etag.split_at(12));
+        assert!(one.0 < next.0, "each put must have its own timestamp");
+        assert_eq!(one.1, next.1);
+    }
 
     let mut row = json!({"keyspace": "profiles", "key": "0", "sort": "2", "value": "newer"});
     call(&node, "put", &row).await.unwrap();

@@ -231,7 +231,7 @@ impl Replica {
                 let name = layout::entry(shard, *origin, seq);
                 let entry: Entry = turn.load(Family::Log, &name).ok()??;
                 for change in entry.changes.iter().filter(|change| change.row == *row) {
-                    if entry.hlc <= retired {
+                    if entry.hlc_of(change) <= retired {
                         // Tombstone collection may have retired the row after this entry. The logs do not record that, so replaying them
                         // could give a wrong row.
                         return None;
