@@ -76,7 +76,8 @@ impl Late {
         for entry in entries.collect::<Vec<_>>() {
             // A client's write has the same clock value as its entry, unlike a merged write.
             let is_merged = |it: &&Change| {
-                it.chosen == Ballot::ZERO && it.state.stamp().is_some_and(|it| it.hlc != entry.hlc)
+                let logged = entry.hlc_of(it);
+                it.chosen == Ballot::ZERO && it.state.stamp().is_some_and(|it| it.hlc != logged)
             };
             for change in entry.changes.iter().filter(is_merged) {
                 // Values are unique, so they identify a put. For a deletion, match the latest one that is not newer.

@@ -467,6 +467,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::ShortPageEndsScan
         | Mutant::AtomicIgnoresTtl
         | Mutant::SharedEntryRepeatsPut
+        | Mutant::SharedEntryRepeatsEtag
         | Mutant::SharedEntryHidesRequests => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
         Mutant::ExpiredCounterContinues

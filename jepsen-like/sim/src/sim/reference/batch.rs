@@ -2,9 +2,11 @@
 //!
 //! If a node declines to share the entry, the client gives up. The separate puts that would follow are ordinary writes.
 
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::replica::inspection::is_accepted_elsewhere;
-use hansa_consistency::unstable::Request;
+use hansa_consistency::unstable::{Answer, Refusal, Reply, Request};
+use hansa_consistency::version::Stamp;
 
 use crate::sim::world::World;
 
@@ -25,6 +27,15 @@ pub(super) fn request_ids(request: &Request) -> Vec<RequestId> {
         request.request_id.map(|id| RequestId { session, ..id })
     };
     request.item_sessions.iter().filter_map(id_of).collect()
+}
+
+/// The timestamp in the etag of each put. The result is empty unless the write is an acknowledged batch.
+pub(super) fn timestamps(result: &Result<Reply, Refusal>) -> Vec<Hlc> {
+    let Ok(Answer::Page { rows, .. }) = result.as_ref().map(|it| &it.answer) else {
+        return Vec::new();
+    };
+    let versions = rows.iter().map(|it| Stamp::version_and_time(&it.etag));
+    versions.map(|it| it.unwrap_or_default().1).collect()
 }
 
 /// The last put of a batch as a single write.

@@ -9,6 +9,7 @@ use hansa_consistency::request::Applied;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply};
 
+use super::batch;
 use super::call::{Call, NO_REQUEST};
 use super::history::{Change, History, Shown};
 use super::names::{Kind, Names};
@@ -104,9 +105,17 @@ impl Update {
         history: &mut History<'_>,
     ) {
         if !result.as_ref().is_err_and(|it| it.applied == Applied::No) {
-            for (row, change) in &self.changes {
+            let timestamps = batch::timestamps(result);
+            if !timestamps.is_sorted_by(|a, b| a < b) {
+                let text = format!(
+                    "{call}: the puts of a batch have the timestamps {timestamps:?}, which do not increase"
+                );
+                history.violations.push(text);
+            }
+            for (at, (row, change)) in self.changes.iter().enumerate() {
+                let timestamp = timestamps.get(at).copied().or(call.timestamp);
                 let ttl = self.ttl.filter(|_| matches!(change, Change::Put(_)));
-                history.write(call, *row, change.clone(), ttl);
+                history.write(Call { timestamp, ..call }, *row, change.clone(), ttl);
             }
         }
         let [(row, change)] = &self.changes[..] else {

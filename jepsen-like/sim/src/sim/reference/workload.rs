@@ -35,9 +35,9 @@ const HOT_ROWS: usize = 5;
 const AUDITED_RANGES: usize = 8;
 const AUDITED_ROWS: usize = 10;
 
-/// Whether a row accepts puts at the levels eventual and session.
-fn takes_weak_puts(name: &Name) -> bool {
-    name.value_type != ValueType::Bundle && matches!(name.kind, Kind::Register | Kind::Siblings)
+/// Whether a row accepts puts that share a log entry.
+fn takes_shared_puts(name: &Name) -> bool {
+    name.value_type != ValueType::Bundle && matches!(name.kind, Kind::Register)
 }
 
 pub(super) struct Workload<'a> {
@@ -137,7 +137,7 @@ impl<'a> Workload<'a> {
             25..29 if is_deletable => (self.clear(row), drawn),
             roll => {
                 let update = match roll {
-                    84..90 if takes_weak_puts(&self.names.all[row]) => self.batch(row),
+                    84..90 if takes_shared_puts(&self.names.all[row]) => self.batch(row),
                     _ => self.update(row, roll >= 90, history, now_us),
                 };
                 let is_weak = update.changes.len() > 1 || value_type == ValueType::Quota;
@@ -243,7 +243,7 @@ impl<'a> Workload<'a> {
         let (names, mut changes) = (self.names, Vec::new());
         for (index, other) in names.all.iter().enumerate() {
             let is_candidate =
-                takes_weak_puts(other) && names.rows[index].shard() == names.rows[row].shard();
+                takes_shared_puts(other) && names.rows[index].shard() == names.rows[row].shard();
             if index == row || (is_candidate && self.random.chance(250)) {
                 changes.push((index, Change::Put(self.unique_value())));
             }

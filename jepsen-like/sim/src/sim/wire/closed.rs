@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::codec::Decoder;
+use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::message::{Append, Heartbeat, Run, Statement};
+use hansa_consistency::record::Entry;
 use hansa_consistency::unstable::Message;
 use hansa_consistency::version::{Origin, Seq};
 
@@ -35,9 +36,9 @@ pub(super) struct ClosedTimestamps {
     statements: BTreeMap<(ShardId, NodeId), (Statement, Sent)>,
 }
 
-/// The timestamp of an entry, which is the first field of its record.
+/// The timestamp of an entry's first change.
 fn timestamp(record: &Bytes) -> Option<Hlc> {
-    Decoder::record(record).ok()?.get().ok()
+    Some(Entry::from_record(record).ok()?.first_hlc())
 }
 
 /// The position and timestamp of a run's first entry beyond `end`. Timestamps rise along a log, so the later entries need no check.

@@ -81,6 +81,7 @@ fn every_mutant_of_request_options_is_detected() {
 fn every_mutant_of_shared_entries_is_detected() {
     for mutant in [
         Mutant::SharedEntryRepeatsPut,
+        Mutant::SharedEntryRepeatsEtag,
         Mutant::SharedEntryHidesRequests,
     ] {
         assert!(violates(mutant, "reference", 40), "{mutant:?}");
