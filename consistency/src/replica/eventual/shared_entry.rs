@@ -12,6 +12,8 @@
 //!   one that was sent alone.
 //! - Each put has its own timestamp, and so its own etag. The entry has the last of these timestamps. Puts of siblings share no
 //!   entry, because the etag of a sibling depends only on its log position.
+//! - Only the sole replica of a shard in its region shares entries. A change stream delivers the writes of one region by timestamp, and a
+//!   neighbor's write could have a timestamp between those of two puts.
 
 use crate::clock::Hlc;
 use crate::key::Row;
@@ -78,6 +80,10 @@ impl Replica {
         dot: Dot,
         hlc: &mut Hlc,
     ) -> Result<(Vec<Change>, Answer), Refusal> {
+        let has_neighbors = !self.neighbours(request.command.shard()).is_empty();
+        if has_neighbors && !self.rules.broken(Mutant::SharedEntryAmongNeighbors) {
+            return Err(not_shared());
+        }
         let puts = request.command.parts();
         let (mut changes, mut rows) = (
             Vec::with_capacity(puts.len()),
