@@ -135,15 +135,32 @@ async fn batch_write_applies_each_item_once_however_it_is_retried() {
     }
 }
 
+/// Sends a batch as the SDKs do. A unary call with a request ID may be an unmarked retry, so its puts share no entry.
+async fn write_on_pipe(node: &Running, batch: v1::BatchWriteRequest) -> v1::BatchWriteReply {
+    let request = v1::PipeRequest {
+        id: 1,
+        body: Some(v1::pipe_request::Body::BatchWrite(batch)),
+        ..v1::PipeRequest::default()
+    };
+    let replies = node.kv().await.pipe(tokio_stream::iter([request])).await;
+    let mut replies = replies.unwrap().into_inner();
+    loop {
+        match replies.message().await.unwrap().unwrap().body.unwrap() {
+            v1::pipe_reply::Body::Hello(_) => {}
+            v1::pipe_reply::Body::BatchWrite(reply) => return reply,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
 #[tokio::test]
 async fn batch_write_logs_the_puts_to_one_shard_together_and_answers_their_retries() {
     let node = run(ALONE).await;
     node.edge.driver.format(crate::format::CURRENT);
     assert!(node.edge.driver.flush().await);
-    let mut kv = node.kv().await;
     let mut batch = puts(0, 3, 10);
     batch.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
-    let first = kv.batch_write(batch.clone()).await.unwrap().into_inner();
+    let first = write_on_pipe(&node, batch.clone()).await;
     // An etag starts with the strong version and the timestamp of its write, and then names the log entry.
     assert_eq!(first.results.len(), 3);
     for pair in first.results.windows(2) {
@@ -154,7 +171,7 @@ async fn batch_write_logs_the_puts_to_one_shard_together_and_answers_their_retri
 
     let mut row = json!({"keyspace": "profiles", "key": "0", "sort": "2", "value": "newer"});
     call(&node, "put", &row).await.unwrap();
-    let again = kv.batch_write(batch).await.unwrap().into_inner();
+    let again = write_on_pipe(&node, batch).await;
     assert_eq!(again.results, first.results);
     row.as_object_mut().unwrap().remove("value");
     assert_eq!(call(&node, "get", &row).await.unwrap()["value"], "newer");

@@ -138,6 +138,8 @@ fn every_field_of_a_peer_message_survives_the_conversions() {
     assert!(was_set.contains_key("Envelope.configuration"));
     // The receiver takes this field from `Envelope.configuration`.
     assert_eq!(was_set.remove("Request.catalog"), Some(false));
+    // A request whose puts share a log entry is never forwarded.
+    assert_eq!(was_set.remove("Request.item_sessions"), Some(false));
     was_set.retain(|_, is_set| !*is_set);
     assert!(
         was_set.is_empty(),

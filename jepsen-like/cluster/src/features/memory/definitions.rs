@@ -314,8 +314,8 @@ mod tests {
     #[test]
     fn every_route_of_the_gateway_has_a_call() {
         let source = include_str!("../../../../../node/src/http.rs");
-        let routes = source.split(".route(").skip(1);
-        let routes = Vec::from_iter(routes.map(|it| it.split('"').nth(1).unwrap()));
+        let literals = source.split('"').skip(1).step_by(2);
+        let routes = Vec::from_iter(literals.filter(|it| it.starts_with('/')));
         assert!(routes.contains(&"/v1/{service}/{call}"), "{routes:?}");
         for route in routes {
             let is_described = ["/v1/{service}/{call}", "/openapi.json"].contains(&route);

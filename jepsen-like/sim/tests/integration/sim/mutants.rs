@@ -150,10 +150,11 @@ fn sequences_detect_each_mutant_by_its_rule() {
         (Mutant::FullDiskDoesNotForward, 6, "D3"),
         (Mutant::FullDiskAcceptsForwards, 6, "D5"),
         (Mutant::StableWaitsForSealed, 7, "D3"),
-        (Mutant::DroppedFetchRepeatedLate, 8, "D3"),
+        // This mutant shows only in the runs whose network drops a request for votes.
+        (Mutant::DroppedFetchRepeatedLate, 24, "D3"),
     ] {
         let candidate = Candidate::of(mutant);
-        let is_detected = (first_seed..=24).step_by(8).any(|seed| {
+        let is_detected = (first_seed..).step_by(8).take(3).any(|seed| {
             let run = candidate.run(seed, None);
             let mut violations = run.violations.iter();
             violations.any(|it| it.0 == "sequences" && it.1.starts_with(rule))
