@@ -31,9 +31,9 @@ const ROWS: u64 = 2000;
 /// The number of values that expire while no sink runs.
 const MISSED: u64 = 50;
 
-/// Returns the code block of the manual's page about archiving that has this language and contains `word`.
+/// Returns the code block of the manual's page about Delta tables that has this language and contains `word`.
 fn recipe(language: &str, word: &str) -> String {
-    let blocks = include_str!("../../../../docs/build/archiving.md").split("```");
+    let blocks = include_str!("../../../../docs/build/delta-tables.md").split("```");
     let mut blocks = blocks.filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
     blocks.find(|it| it.contains(word)).unwrap().to_owned()
 }
@@ -422,7 +422,7 @@ async fn table_keeps_each_change_of_the_retained_days_in_one_file_per_day() {
         counts = deltalake.QueryBuilder().register('changes', table).execute(query).read_all()\n\
         by_delta = list(zip(*[it.to_pylist() for it in counts.columns]))\n\
         print(json.dumps([by_delta, duckdb.sql(query).fetchall(), order]))";
-    let program = recipe("python", "duckdb").replace("order-1042", "o/2/0/0") + report;
+    let program = recipe("python", "order-1042").replace("order-1042", "o/2/0/0") + report;
     let read: Json = serde_json::from_str(&run_python(&program)).unwrap();
     assert_eq!(read, json!([expected, expected, [["o/2/0/0"]]]));
     let got = node.client.get("orders", "o/2/0/0").await.unwrap();
@@ -447,7 +447,7 @@ async fn table_keeps_each_change_of_the_retained_days_in_one_file_per_day() {
     })
     .await;
     sinks.clear();
-    let program = recipe("python", "duckdb")
+    let program = recipe("python", "order-1042")
         + "print(duckdb.sql('SELECT count(id) FROM changes').fetchall()[0][0])";
     assert_eq!(
         run_python(&program).trim(),
@@ -542,7 +542,7 @@ async fn brief_jump_of_a_shared_clock_removes_nothing() {
 
     // The manual's query must not return the later change of another sort key.
     if has_python("the query of the archive") {
-        let program = recipe("python", "duckdb").replace("s3://lake/orders", "table")
+        let program = recipe("python", "order-1042").replace("s3://lake/orders", "table")
             + "import os\nprint(order[0][0], flush=True)\nos._exit(0)";
         assert_eq!(python(node.folder.path(), &program).trim(), "head");
     }
