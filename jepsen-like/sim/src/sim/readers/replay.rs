@@ -1,7 +1,7 @@
 //! Replays a backup, and compares the result with the database (R15).
 //!
 //! The replay may show a write that the cluster has discarded, if the write lost to a delete that was older by at least half of the
-//! retention of tombstones (`docs/operate/backup.md`). Rows with such a write are skipped. A write that was made after the tombstone's
+//! retention of tombstones (`docs/reference/backup.md`). Rows with such a write are skipped. A write that was made after the tombstone's
 //! collection has not lost to it, so the replay must show that write.
 
 use std::collections::{BTreeMap, BTreeSet};
