@@ -28,7 +28,7 @@ use tonic_types::{ErrorDetails, StatusExt};
 pub use self::kind::{EDGE_REASONS, FailureKind};
 use crate::access::Denial;
 use crate::cipher::hex;
-use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STATUS_MESSAGE_BYTES_MAX};
 
 /// The domain of all reasons, which `google.rpc.ErrorInfo` requires.
 pub const DOMAIN: &str = "hansa";
@@ -619,7 +619,7 @@ impl Failure {
         if let Some(after) = self.retry_after {
             details.set_retry_info(Some(after));
         }
-        Status::with_error_details(self.code, self.text(), details)
+        Status::with_error_details(self.code, fit_status(self.text()), details)
     }
 
     /// Converts the failure to the error message of a Pipe. `server` is the node's hybrid clock.
@@ -781,6 +781,16 @@ pub fn garbled_peer(message: impl Into<String>) -> Status {
     Status::new(Code::InvalidArgument, message)
 }
 
+/// Removes the middle of a message that is too long for a status. The start names the problem, and the end usually names the fix.
+fn fit_status(mut message: String) -> String {
+    if message.len() > STATUS_MESSAGE_BYTES_MAX {
+        let head = message.floor_char_boundary(STATUS_MESSAGE_BYTES_MAX * 3 / 4);
+        let tail = message.ceil_char_boundary(message.len() - STATUS_MESSAGE_BYTES_MAX / 4);
+        message.replace_range(head..tail, " [...] ");
+    }
+    message
+}
+
 /// The name of an `Applied` value in error metadata.
 fn applied_name(applied: Applied) -> &'static str {
     match applied {
@@ -814,6 +824,18 @@ mod tests {
         };
         assert!(forwarded(Reason::KeyspaceLost.name()).has_reason(Reason::Damaged));
         assert!(forwarded("SHUTTING_DOWN").has_reason(Reason::NotHere));
+    }
+
+    #[test]
+    fn status_that_quotes_a_long_input_fits_the_headers_that_clients_accept() {
+        let message = format!("unknown key `{}`; remove it", "\u{e9}".repeat(250_000));
+        let status = Failure::invalid("file", message).into_status(Hlc(1));
+        let text = status.message();
+        assert!(text.starts_with("file: unknown key `") && text.ends_with("`; remove it"));
+        let mut headers = axum::http::HeaderMap::new();
+        status.add_header(&mut headers).unwrap();
+        let bytes: usize = headers.values().map(|it| it.as_bytes().len()).sum();
+        assert!(bytes < 15 << 10, "{bytes}");
     }
 
     #[test]

@@ -676,6 +676,10 @@ pub(crate) const TOPOLOGY_TABLES_MAX: usize = 20_000;
 /// The most keys and scalar values in a topology file. A valid file has fewer than 45,000.
 pub(crate) const TOPOLOGY_WORDS_MAX: usize = 65_536;
 
+/// The longest message of a gRPC status, in bytes. It is sent in two headers, in up to 4.4 times its size. Many clients reject headers
+/// above 8 KiB, and some close their connection above 16 KiB.
+pub(crate) const STATUS_MESSAGE_BYTES_MAX: usize = 2560;
+
 /// The most problems that the error of a topology change lists. A small file can have thousands.
 pub(crate) const TOPOLOGY_PROBLEMS_MAX: usize = 100;
 
