@@ -30,11 +30,11 @@ pub(crate) enum CheckFormat {
 Unlike other commands, this command uses the exit codes of monitoring plugins:
   0  OK: no problems were found
   1  warning: clients are being served, but the cluster needs attention
-  2  critical: a keyspace has no quorum, or none of the queried nodes can serve strong requests
+  2  critical: a keyspace is lost or has no quorum, or none of the queried nodes can serve strong requests
   3  unknown: the command line or a setting is invalid; the output has the details
 
 An edge site also reports a warning if it is offline, if a linked keyspace has an error, or if its backlog is more than \
-half full. It is critical if it is rejected or diverged, or if its backlog is full. Sites never affect their hub's result.
+half full. It is critical if it is rejected or diverged, or if its backlog is full. A hub reports a warning only if a site's uploads are blocked.
 
 Examples:
   hansa check --endpoint HOST:7101,HOST:7101,HOST:7101
