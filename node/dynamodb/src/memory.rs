@@ -3,7 +3,8 @@
 //! The node charges the body and the finished response. This charge covers the memory in between: the parsed request, and the stored
 //! values that it keeps while it waits. A write is charged before it takes effect, so a rejection means that the attempt applied nothing.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use hansa_node::unstable::endpoint::{BudgetPart, Charge, Client, LocalNode};
 
@@ -77,14 +78,17 @@ impl Memory {
     }
 
     /// Adds memory that the request needs, without waiting. On an idle node, this always succeeds.
-    pub(crate) fn require(&self, bytes: usize) -> Result<()> {
-        let fits = lock(&self.state).try_add(bytes);
-        ensure!(fits, self.exhausted());
-        Ok(())
+    pub(crate) fn try_require(&self, bytes: usize) -> bool {
+        lock(&self.state).try_add(bytes)
     }
 
-    /// Like [`Memory::require`], but a request that is still small waits briefly.
+    /// Like [`Memory::try_require`], but a request that is still small waits briefly.
     pub(crate) async fn wait_for(&self, bytes: usize) -> Result<()> {
+        self.wait_within(bytes, LocalNode::MEMORY_WAIT).await
+    }
+
+    /// Like [`Memory::wait_for`], but waits up to `patience`.
+    pub(crate) async fn wait_within(&self, bytes: usize, patience: Duration) -> Result<()> {
         let waiting = {
             let mut state = lock(&self.state);
             if state.try_add(bytes) {
@@ -93,7 +97,7 @@ impl Memory {
             ensure!(state.needed <= WAITING_REQUEST_BYTES_MAX, self.exhausted());
             state.needed += bytes;
             let total = state.needed;
-            state.charge.release_and_wait(total, LocalNode::MEMORY_WAIT)
+            state.charge.release_and_wait(total, patience)
         };
         let charge = waiting.await.ok_or_else(|| self.exhausted())?;
         let mut state = lock(&self.state);
@@ -101,6 +105,47 @@ impl Memory {
         if charge.bytes() > state.charge.bytes() {
             state.charge = charge;
         }
+        Ok(())
+    }
+}
+
+/// The part of a request's memory for the stored values that it reads, perhaps several times.
+pub(crate) struct HeldValues {
+    /// `None` for the endpoint's own work, which is not charged.
+    memory: Option<Arc<Memory>>,
+    copies: usize,
+    /// The largest size of the values that has been charged.
+    covered: Mutex<usize>,
+}
+
+impl HeldValues {
+    pub(crate) fn new(memory: Option<Arc<Memory>>, copies: usize) -> HeldValues {
+        HeldValues {
+            memory,
+            copies,
+            covered: Mutex::new(0),
+        }
+    }
+
+    /// Charges values of this size without waiting. If that fails, drop the values and call [`HeldValues::wait_to_cover`].
+    pub(crate) fn try_cover(&self, bytes: usize) -> bool {
+        let mut covered = lock(&self.covered);
+        let more = self.copies * bytes.saturating_sub(*covered);
+        let fits = more == 0 || self.memory.as_ref().is_none_or(|it| it.try_require(more));
+        if fits {
+            *covered = bytes.max(*covered);
+        }
+        fits
+    }
+
+    /// Waits for the memory for values of this size, for up to half of the request's remaining time.
+    pub(crate) async fn wait_to_cover(&self, bytes: usize, time_left: Duration) -> Result<()> {
+        if let Some(memory) = &self.memory {
+            memory.release(self.copies * std::mem::take(&mut *lock(&self.covered)));
+            let waiting = memory.wait_within(self.copies * bytes, time_left / 2);
+            waiting.await?;
+        }
+        *lock(&self.covered) = bytes;
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use hansa_proto::v1::{self, Level};
 use crate::error::{Error, Result, ensure};
 use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES};
 pub(crate) use crate::lock::lock;
-use crate::memory::Memory;
+use crate::memory::{HeldValues, Memory};
 use crate::table::Address;
 
 /// The attempts of a write whose outcome is unknown, and the pause between them.
@@ -118,19 +118,6 @@ pub(crate) fn at(level: Level) -> v1::RequestOptions {
         level: level.into(),
         ..v1::RequestOptions::default()
     }
-}
-
-/// Charges a write for the stored values that it has read. `charged` is their largest size in its earlier evaluations.
-pub(crate) fn charge_write(
-    memory: Option<&Memory>,
-    charged: &mut usize,
-    bytes: usize,
-) -> Result<()> {
-    if let Some(memory) = memory.filter(|_| bytes > *charged) {
-        memory.require(WRITE_COPIES * (bytes - *charged))?;
-        *charged = bytes;
-    }
-    Ok(())
 }
 
 fn unexpected() -> Error {
@@ -416,31 +403,40 @@ impl Native {
     }
 
     /// Runs a transaction whose function also has a result. Returns that of the run that took effect, which is the last one. A run
-    /// whose values do not fit into the memory budget writes nothing, and its result is that error.
+    /// whose values do not fit into the memory budget writes nothing. The transaction then waits for memory, and starts again.
     pub(crate) async fn transact_for<T: Send + 'static>(
         &self,
         rows: Vec<(Row, Access)>,
         bytes: usize,
-        evaluate: impl Fn(&[Observed]) -> (Result<T>, Vec<Option<Write>>) + Send + 'static,
+        evaluate: impl Fn(&[Observed]) -> (Result<T>, Vec<Option<Write>>) + Send + Sync + 'static,
     ) -> std::result::Result<(Result<T>, v1::ReplyHeader), Failure> {
-        let last = Arc::new(Mutex::new(Err(unexpected())));
-        let shared = Arc::clone(&last);
-        let (memory, mut charged) = (self.memory.clone(), 0);
-        let verdict = move |values: &[Observed]| {
-            let (result, writes) = match charge_write(
-                memory.as_deref(),
-                &mut charged,
-                Observed::total_bytes(values),
-            ) {
-                Ok(()) => evaluate(values),
-                Err(error) => (Err(error), vec![None; values.len()]),
+        let (evaluate, held) = (Arc::new(evaluate), Arc::new(self.hold(WRITE_COPIES)));
+        loop {
+            let last = Arc::new(Mutex::new(None));
+            let shared = (Arc::clone(&evaluate), Arc::clone(&held), Arc::clone(&last));
+            let verdict = move |values: &[Observed]| {
+                let (evaluate, held, last) = &shared;
+                let fits = held.try_cover(Observed::total_bytes(values));
+                let (result, writes) = fits.then(|| evaluate(values)).unzip();
+                *lock(last) = result;
+                Verdict::Commit(writes.unwrap_or_else(|| vec![None; values.len()]))
             };
-            *lock(&shared) = result;
-            Verdict::Commit(writes)
-        };
-        let (_, header) = self.transact(rows, bytes, verdict).await?;
-        let result = std::mem::replace(&mut *lock(&last), Err(unexpected()));
-        Ok((result, header))
+            let (values, header) = self.transact(rows.clone(), bytes, verdict).await?;
+            let result = lock(&last).take();
+            if let Some(result) = result {
+                return Ok((result, header));
+            }
+            let needed = Observed::total_bytes(&values);
+            drop(values);
+            if let Err(error) = held.wait_to_cover(needed, self.time_left()).await {
+                return Ok((Err(error), header));
+            }
+        }
+    }
+
+    /// Begins to charge the request for stored values, of which it holds this many copies.
+    pub(crate) fn hold(&self, copies: usize) -> HeldValues {
+        HeldValues::new(self.memory.clone(), copies)
     }
 
     /// Runs a transaction. Returns the values on which it took effect.

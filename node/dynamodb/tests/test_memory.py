@@ -47,6 +47,19 @@ def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key
     assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": "1"}] * len(keys)
 
 
+def test_concurrent_transactions_on_large_items_wait_for_memory(eu, other_table, key):
+    keys = put_items(eu, other_table, key, 20, LARGE)
+
+    def add(some):
+        updates = [{"TableName": other_table, "Key": it, "UpdateExpression": "ADD n :n", **values(n=1)} for it in some]
+        reply = eu.transact_write_items(TransactItems=[{"Update": it} for it in updates])
+        return reply["ResponseMetadata"]["RetryAttempts"]
+
+    with ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(add, [keys[:10], keys[10:]])) == [0, 0]
+    assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": "1"}] * len(keys)
+
+
 def test_request_beyond_the_largest_charge_succeeds_on_an_idle_node(eu, other_table, key):
     items = [key | item(r=it, v=LARGE) for it in range(25)]
     requests = {other_table: [{"PutRequest": {"Item": it}} for it in items]}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hansa_consistency::unstable::transaction::{Observed, Verdict};
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::Admitted;
-use hansa_proto::v1::Level;
+use hansa_proto::v1::{Level, ReplyHeader};
 use serde::{Deserialize, Serialize};
 
 use super::batches::check_distinct;
@@ -18,9 +18,9 @@ use crate::constraints::Constraints;
 use crate::digest::ListHash;
 use crate::error::{Error, Result, invalid, outcome};
 use crate::limits::{KEPT_EXPRESSION_BYTES_MAX, READ_COPIES, TRANSACTION_ITEMS_MAX};
-use crate::native::Access;
+use crate::native::{Access, Native};
 use crate::parsing::{Deferred, List};
-use crate::table::Table;
+use crate::table::{Address, Table};
 use crate::write::transaction::{
     Rebuild, Step, Transaction, check_size, error_of, unless_canceled,
 };
@@ -102,6 +102,27 @@ fn get_of(item: &Deferred<Read>) -> Result<GetRequest> {
     get.ok_or_else(|| Error::internal("internal error: a checked item has no member Get"))
 }
 
+/// Reads items in one transaction. If their values do not fit into the memory budget, waits for memory and reads again.
+async fn read_together(
+    native: &Native,
+    addresses: Vec<Address>,
+    tables: &[Arc<Table>],
+) -> Result<(Vec<Observed>, ReplyHeader)> {
+    let rows = Vec::from_iter(addresses.into_iter().map(|it| (it.into(), Access::Read)));
+    let held = native.hold(READ_COPIES);
+    loop {
+        let keep = |values: &[Observed]| Verdict::Commit(vec![None; values.len()]);
+        let read = native.transact(rows.clone(), 0, keep).await;
+        let (values, header) = read.map_err(|it| error_of(it, tables))?;
+        let bytes = Observed::total_bytes(&values);
+        if held.try_cover(bytes) {
+            return Ok((values, header));
+        }
+        drop(values);
+        held.wait_to_cover(bytes, native.time_left()).await?;
+    }
+}
+
 pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -> Result<Response> {
     let (items, mut consumed, _) = request.take_items()?;
     check_reads(&items)?;
@@ -115,19 +136,7 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -
     let addresses = unless_canceled(addresses)?;
     check_distinct(addresses.iter(), DUPLICATES)?;
     let admitted = admit_all(call, tables.iter().map(|it| (&**it, vec![Verb::Get])))?;
-    let rows = addresses
-        .into_iter()
-        .map(|it| (it.into(), Access::Read))
-        .collect();
-    let read = call
-        .native
-        .transact(rows, 0, |values| Verdict::Commit(vec![None; values.len()]))
-        .await;
-    let read = read.map_err(|it| error_of(it, &tables)).and_then(|read| {
-        call.memory
-            .require(READ_COPIES * Observed::total_bytes(&read.0))?;
-        Ok(read)
-    });
+    let read = read_together(&call.native, addresses, &tables).await;
     let (values, header) = end_all(admitted, read)?;
     call.note(&header);
     consumed.transactional = Some("ReadCapacityUnits");

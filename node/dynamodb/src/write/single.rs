@@ -8,7 +8,8 @@ use hansa_proto::v1::{Level, ReplyHeader};
 use super::earlier::{SWAPS_MAX, request_id};
 use super::{Images, Mutation};
 use crate::error::Result;
-use crate::native::{Native, Swap, at, charge_write};
+use crate::limits::WRITE_COPIES;
+use crate::native::{Native, Swap, at};
 
 /// The operations for a native write of a mutation. `swap` counts from 0.
 fn identified(native: &Native, mutation: &Mutation, swap: u32) -> Native {
@@ -42,7 +43,7 @@ pub(super) async fn commit_by_swap(
     if !is_alone() {
         return Ok(None);
     }
-    let (address, mut swaps, mut charged) = (&mutation.address, 0, 0);
+    let (address, mut swaps, held) = (&mutation.address, 0, native.hold(WRITE_COPIES));
     // The version from the latest strong operation of this call.
     let mut confirmed = None;
     loop {
@@ -52,7 +53,11 @@ pub(super) async fn commit_by_swap(
             None => native.get(address, at(Level::Eventual)).await?,
         };
         let bytes = version.value.as_ref().map_or(0, Bytes::len);
-        charge_write(native.memory.as_deref(), &mut charged, bytes)?;
+        if !held.try_cover(bytes) {
+            drop(version);
+            held.wait_to_cover(bytes, native.time_left()).await?;
+            continue;
+        }
         let applied = mutation.apply(version.value.as_ref());
         confirmed = match applied {
             Ok((_, Some(_))) if swaps == SWAPS_MAX || !is_alone() => return Ok(None),

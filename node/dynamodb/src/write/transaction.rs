@@ -12,8 +12,8 @@ use hansa_proto::v1::{Level, ReplyHeader};
 use super::{Change, Effect, Images, Mutation, Token, Writers};
 use crate::error::{Error, Result, ensure, invalid};
 use crate::item::Item;
-use crate::limits::TRANSACTION_BYTES_MAX;
-use crate::native::{Access, Native, at, charge_write};
+use crate::limits::{TRANSACTION_BYTES_MAX, WRITE_COPIES};
+use crate::native::{Access, Native, at};
 use crate::streams::recording::Recording;
 use crate::table::{Address, Table};
 
@@ -283,7 +283,7 @@ impl Transaction {
             let value = read
                 .ok()
                 .and_then(|it| it.value)
-                .filter(|it| charge_write(native.memory.as_deref(), &mut 0, it.len()).is_ok());
+                .filter(|it| native.hold(WRITE_COPIES).try_cover(it.len()));
             let item = value.filter(|it| table.item_in(&address.key, &address.sort, it).is_ok());
             images.push(Images::replayed(item.unwrap_or_default()));
         }
