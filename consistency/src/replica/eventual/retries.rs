@@ -7,7 +7,7 @@ mod bounded_map;
 
 use std::collections::BTreeMap;
 
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
@@ -44,10 +44,29 @@ impl HashedKey for (u64, u32) {
     }
 }
 
+/// Identifies a row among the writes of one session, in a fixed size. With whole keys, a full table could take hundreds of MiB.
+///
+/// A client that crafts two rows with one digest affects only the retries of its own session.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct RowDigest {
+    shard: ShardId,
+    hash: [u64; 2],
+}
+
+impl RowDigest {
+    fn of(row: &Row) -> RowDigest {
+        let hash = xxh3_128(row.as_bytes());
+        RowDigest {
+            shard: row.shard(),
+            hash: [hash as u64, (hash >> 64) as u64],
+        }
+    }
+}
+
 /// The key is a session ID and a row.
-impl HashedKey for (u64, Row) {
+impl HashedKey for (u64, RowDigest) {
     fn hashed(&self) -> u64 {
-        xxh3_64(self.1.as_bytes()) ^ self.0.hashed()
+        self.1.hash[0] ^ self.0.hashed()
     }
 }
 
@@ -57,7 +76,7 @@ impl HashedKey for (u64, Row) {
 #[derive(Clone, Debug)]
 pub(crate) struct RecentRequests {
     /// The latest request of each session and row that this node has accepted since startup.
-    answers: BoundedMap<(u64, Row), AcceptedRequest>,
+    answers: BoundedMap<(u64, RowDigest), AcceptedRequest>,
     /// For each session, the highest number and the newest issue time among the requests that were evicted from `answers`.
     passed: BoundedMap<u64, (u32, Hlc)>,
     /// The sessions and numbers of the requests in other nodes' log entries.
@@ -151,7 +170,7 @@ impl RecentRequests {
     ) {
         let here = Some((dot, answer, context));
         self.remember(
-            row,
+            RowDigest::of(&row),
             AcceptedRequest {
                 id,
                 here,
@@ -161,7 +180,12 @@ impl RecentRequests {
     }
 
     /// Records a request that was forwarded to another node, which may have accepted it.
-    fn remember_elsewhere(&mut self, row: Row, id: RequestId, forwarded: Option<ForwardedAttempt>) {
+    fn remember_elsewhere(
+        &mut self,
+        row: RowDigest,
+        id: RequestId,
+        forwarded: Option<ForwardedAttempt>,
+    ) {
         self.remember(
             row,
             AcceptedRequest {
@@ -175,7 +199,7 @@ impl RecentRequests {
     /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay marked as possibly
     /// accepted, because the table keeps only the latest request of each session and row, and the removed record represented them too.
     pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
-        let key = (id.session, row.clone());
+        let key = (id.session, RowDigest::of(row));
         let elsewhere = |taken: &&AcceptedRequest| {
             let has_retry = taken.forwarded.is_some_and(|it| it.has_retry)
                 && !rules.broken(Mutant::RejectedRetryForgetsFirstAttempt);
@@ -196,7 +220,7 @@ impl RecentRequests {
     pub(crate) fn moved(&mut self, places: &BTreeMap<(ShardId, Dot), (Dot, Context)>) {
         for ((_, row), taken) in self.answers.iter_mut() {
             if let Some((dot, _, context)) = &mut taken.here
-                && let Some((new, write)) = places.get(&(row.shard(), *dot))
+                && let Some((new, write)) = places.get(&(row.shard, *dot))
             {
                 *dot = *new;
                 context.join(write);
@@ -209,7 +233,7 @@ impl RecentRequests {
         self.elsewhere.insert((id.session, id.seq), ());
     }
 
-    fn remember(&mut self, row: Row, mut taken: AcceptedRequest) {
+    fn remember(&mut self, row: RowDigest, mut taken: AcceptedRequest) {
         let key = (taken.id.session, row);
         if let Some(before) = self.answers.get(&key) {
             // Keep the newest issue time of the session's requests to this row, so that the watermark covers all of
@@ -238,7 +262,7 @@ impl RecentRequests {
 
     /// Looks up whether a request was accepted before. A request that was issued before `watermark` may have been evicted.
     fn status_of(&self, id: RequestId, row: &Row, watermark: Hlc) -> RetryStatus {
-        match self.answers.get(&(id.session, row.clone())) {
+        match self.answers.get(&(id.session, RowDigest::of(row))) {
             Some(taken) if taken.id.seq == id.seq => match taken.here.clone() {
                 Some((dot, answer, context)) => RetryStatus::Here(dot, answer, context),
                 None => RetryStatus::Unclear(
@@ -281,8 +305,8 @@ impl Replica {
         let job = self.jobs.get_mut(&id).filter(|it| it.may_forward)?;
         let (request, recent) = (&mut job.request, &mut self.eventual.recent);
         let (_, level) = request.retry_of.filter(|_| is_remembered_here(request))?;
-        let (name, row) = (request.request_id?, request.command.row()?.clone());
-        let taken = recent.answers.get(&(name.session, row.clone()))?;
+        let (name, row) = (request.request_id?, RowDigest::of(request.command.row()?));
+        let taken = recent.answers.get(&(name.session, row))?;
         let mut attempt = taken.forwarded.filter(|_| taken.id.seq == name.seq)?;
         attempt.has_retry = true;
         recent.remember_elsewhere(row, name, Some(attempt));
@@ -376,7 +400,7 @@ impl Replica {
         };
         self.eventual
             .recent
-            .remember_elsewhere(row.clone(), id, Some(attempt));
+            .remember_elsewhere(RowDigest::of(row), id, Some(attempt));
         request.request_id = Some(RequestId { issued, ..id });
         request.retry_of = None;
         Ok(())
@@ -470,4 +494,35 @@ const OVERTAKEN: &str = "a later request from this session was already accepted"
 /// Whether [`RecentRequests`] tracks this request. The request ID of a strong write is stored with the row's value instead.
 fn is_remembered_here(request: &Request) -> bool {
     request.level != Level::Strong && !request.command.is_read()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+    use crate::version::Ballot;
+
+    #[test]
+    fn a_remembered_request_keeps_no_key_and_is_found_only_for_its_row() {
+        let row = |key: u8| Row::new(KeyspaceId(0), 1, &[key; 1000], b"", None).unwrap();
+        let id = RequestId {
+            session: 7,
+            seq: 1,
+            issued: Hlc(1),
+        };
+        let dot = Dot {
+            origin: Ballot::ZERO.origin,
+            seq: 1,
+        };
+        let answer = Answer::Written {
+            etag: bytes::Bytes::new(),
+            total: 0,
+        };
+        let (mut recent, written) = (RecentRequests::new(Hlc::ZERO), row(1));
+        recent.remember_here(written.clone(), id, dot, answer, Context::new());
+        assert!(written.as_bytes().is_unique());
+        let status = |key: u8| recent.status_of(id, &row(key), Hlc::ZERO);
+        assert!(matches!(status(1), RetryStatus::Here(..)));
+        assert!(matches!(status(2), RetryStatus::New));
+    }
 }
