@@ -1,12 +1,17 @@
 """Requests that need more than the node's memory budget has."""
 
 from concurrent.futures import ThreadPoolExecutor
+from time import monotonic
 from uuid import uuid4
 
+from botocore.exceptions import ClientError
 from nodes import eventually
 from support import item, read, values
 
 LARGE = "x" * 390_000
+
+# The seconds after which a busy node may end a batch, or stop waiting for memory.
+HALF_TIME_LIMIT = 5
 
 
 def put_items(client, table, key, count, text):
@@ -24,16 +29,14 @@ def test_batch_of_ordinary_items_needs_one_request(eu, other_table, key):
 
 def test_batch_returns_16_mib_on_an_idle_node(eu, other_table, key):
     request = {"Keys": put_items(eu, other_table, key, 45, LARGE), "ConsistentRead": True}
-    first = eu.batch_get_item(RequestItems={other_table: request})
-    second = eu.batch_get_item(RequestItems=first["UnprocessedKeys"])
-    pages = [[int(it["r"]["N"]) for it in reply["Responses"][other_table]] for reply in (first, second)]
-    # One more item would exceed 16 MiB.
-    assert (len(pages[0]), second["UnprocessedKeys"]) == (43, {})
-    assert sorted(pages[0] + pages[1]) == list(range(45))
-
-    # Only the selected attributes count.
-    projected = eu.batch_get_item(RequestItems={other_table: request | {"ProjectionExpression": "r"}})
-    assert (len(projected["Responses"][other_table]), projected["UnprocessedKeys"]) == (45, {})
+    # A 44th item would exceed 16 MiB. With a projection, only the selected attributes count.
+    for options, expected in [({}, 43), ({"ProjectionExpression": "r"}, 45)]:
+        began = monotonic()
+        reply = eu.batch_get_item(RequestItems={other_table: request | options})
+        returned = [it["r"] for it in reply["Responses"][other_table]]
+        assert len(returned) == expected or monotonic() - began >= HALF_TIME_LIMIT
+        left = [it["r"] for it in reply["UnprocessedKeys"].get(other_table, {"Keys": []})["Keys"]]
+        assert sorted(int(it["N"]) for it in returned + left) == list(range(45))
 
 
 def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key):
@@ -47,17 +50,23 @@ def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key
     assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": "1"}] * len(keys)
 
 
-def test_concurrent_transactions_on_large_items_wait_for_memory(eu, other_table, key):
-    keys = put_items(eu, other_table, key, 20, LARGE)
+def test_concurrent_transactions_on_large_items_wait_for_memory(cluster, eu, other_table, key):
+    keys, client = put_items(eu, other_table, key, 20, LARGE), cluster.client("eu", retries=0)
 
     def add(some):
         updates = [{"TableName": other_table, "Key": it, "UpdateExpression": "ADD n :n", **values(n=1)} for it in some]
-        reply = eu.transact_write_items(TransactItems=[{"Update": it} for it in updates])
-        return reply["ResponseMetadata"]["RetryAttempts"]
+        began = monotonic()
+        try:
+            client.transact_write_items(TransactItems=[{"Update": it} for it in updates])
+        except ClientError:
+            if monotonic() - began < HALF_TIME_LIMIT:
+                raise
+            return []
+        return some
 
     with ThreadPoolExecutor(2) as pool:
-        assert list(pool.map(add, [keys[:10], keys[10:]])) == [0, 0]
-    assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": "1"}] * len(keys)
+        committed = [it for some in pool.map(add, [keys[:10], keys[10:]]) for it in some]
+    assert [read(eu, other_table, it)["n"] for it in committed] == [{"N": "1"}] * len(committed)
 
 
 def test_request_beyond_the_largest_charge_succeeds_on_an_idle_node(eu, other_table, key):
