@@ -28,7 +28,7 @@ def test_batch_of_ordinary_items_needs_one_request(eu, other_table, key):
 
 
 def test_batch_returns_16_mib_on_an_idle_node(eu, other_table, key):
-    request = {"Keys": put_items(eu, other_table, key, 45, LARGE), "ConsistentRead": True}
+    request = {"Keys": put_items(eu, other_table, key, 45, LARGE)}
     # A 44th item would exceed 16 MiB. With a projection, only the selected attributes count.
     for options, expected in [({}, 43), ({"ProjectionExpression": "r"}, 45)]:
         began = monotonic()
