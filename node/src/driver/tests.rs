@@ -36,6 +36,7 @@ enum Disk {
     /// The disk is nearly full: writes may use only this many bytes.
     Full(u64),
     FailsToSync,
+    PanicsInSync,
     /// Reads fail with this error number.
     FailsToRead(i32),
     /// Every row that is read by its key fails its checksum.
@@ -205,6 +206,8 @@ impl Store for TestStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
+        let panics = *self.disk.lock().unwrap() == Disk::PanicsInSync;
+        assert!(!panics, "the test makes this sync panic");
         let applied = self.inner.snapshot()?;
         let held_syncs = self.held_syncs.lock().unwrap().clone();
         let is_failed = held_syncs.is_some_and(|test| {

@@ -119,11 +119,7 @@ fn a_failed_group_does_not_count_as_completed() {
     ] {
         let fixture = Fixture::new();
         fixture.store.set(disk);
-        let around = shared(
-            &fixture,
-            fixture.sent.clone(),
-            Arc::new(PanicsOnCommit(false)),
-        );
+        let around = shared(&fixture, fixture.sent.clone(), Arc::new(Unobserved));
         let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
         pipeline.hand_over(numbered_group(1)).unwrap();
         pipeline.finish();
@@ -139,14 +135,12 @@ fn a_failed_group_does_not_count_as_completed() {
     }
 }
 
-struct PanicsOnCommit(bool);
+struct Unobserved;
 
-impl Observer for PanicsOnCommit {
+impl Observer for Unobserved {
     fn note(&self, _note: Note) {}
 
-    fn group(&self, _group: &GroupStats) {
-        assert!(!self.0, "the test makes this commit panic");
-    }
+    fn group(&self, _group: &GroupStats) {}
 
     fn sequence_synced(&self, _took: Duration) {}
 
@@ -156,11 +150,8 @@ impl Observer for PanicsOnCommit {
 #[test]
 fn a_panic_in_a_commit_marks_the_pipeline_as_broken() {
     let fixture = Fixture::new();
-    let around = shared(
-        &fixture,
-        fixture.sent.clone(),
-        Arc::new(PanicsOnCommit(true)),
-    );
+    fixture.store.set(Disk::PanicsInSync);
+    let around = shared(&fixture, fixture.sent.clone(), Arc::new(Unobserved));
     let pipeline = Pipeline::start(&around, fixture.sequence(), 0).unwrap();
     pipeline.hand_over(numbered_group(1)).unwrap();
     pipeline.finish();
