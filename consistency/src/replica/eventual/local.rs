@@ -264,10 +264,10 @@ impl Replica {
         shard: ShardId,
     ) -> Result<(), Refusal> {
         // The `else` branch is unreachable: only writes reach this function, and every write has a row.
-        let Some(row) = request.command.row().cloned() else {
+        let Some(row) = request.command.row() else {
             return Ok(());
         };
-        if (!request.shares_entry() && self.answer_retry(turn, id, request, &row)?)
+        if (!request.shares_entry() && self.answer_retry(turn, id, request, row)?)
             || !self.has_enough_shares(turn, id, &request.command)?
         {
             return Ok(());
@@ -281,7 +281,7 @@ impl Replica {
             _ if request.shares_entry() => self.shared_changes(turn, request, dot, &mut hlc)?,
             Command::Atomic(_, parts) => self.all_changes(turn, request, parts, dot, hlc)?,
             _ => {
-                let (change, answer) = self.row_change(turn, request, &row, dot, hlc)?;
+                let (change, answer) = self.row_change(turn, request, row, dot, hlc)?;
                 (vec![change], answer)
             }
         };

@@ -162,7 +162,7 @@ impl RecentRequests {
     /// Records a request that this node has accepted.
     pub(crate) fn remember_here(
         &mut self,
-        row: Row,
+        row: &Row,
         id: RequestId,
         dot: Dot,
         answer: Answer,
@@ -170,7 +170,7 @@ impl RecentRequests {
     ) {
         let here = Some((dot, answer, context));
         self.remember(
-            RowDigest::of(&row),
+            RowDigest::of(row),
             AcceptedRequest {
                 id,
                 here,
@@ -519,7 +519,7 @@ mod tests {
             total: 0,
         };
         let (mut recent, written) = (RecentRequests::new(Hlc::ZERO), row(1));
-        recent.remember_here(written.clone(), id, dot, answer, Context::new());
+        recent.remember_here(&written, id, dot, answer, Context::new());
         assert!(written.as_bytes().is_unique());
         let status = |key: u8| recent.status_of(id, &row(key), Hlc::ZERO);
         assert!(matches!(status(1), RetryStatus::Here(..)));

@@ -145,10 +145,9 @@ impl Replica {
                 etag: written.etag.clone(),
                 total: 0,
             };
-            let (row, context) = (written.row.clone(), context.clone());
             self.eventual
                 .recent
-                .remember_here(row, id, dot, answer, context);
+                .remember_here(&written.row, id, dot, answer, context.clone());
         }
     }
 }
