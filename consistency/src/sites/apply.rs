@@ -128,15 +128,7 @@ pub async fn apply_page<H: HubHost>(
         return Ok(read.0.applied_ms(page));
     }
     let mut groups = checked_groups(host, page)?;
-    // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
-    let level = match rules.broken(Mutant::SiteVersionReadWeakly) {
-        true => Level::Eventual,
-        false => Level::Strong,
-    };
-    let versions = host
-        .read_versions(registers_of(&groups), level)
-        .await
-        .map_err(H::partly_applied)?;
+    let versions = read_hub_versions(host, &groups).await?;
     let mut rows = pins_of(&versions);
     if rules.broken(Mutant::SiteClaimPinsNothing) {
         rows.clear();
@@ -179,6 +171,21 @@ pub async fn apply_page<H: HubHost>(
         .await
         .map_err(H::partly_applied)?;
     Ok(record.applied_ms(page))
+}
+
+/// Reads the hub's versions of the registers that a page writes.
+async fn read_hub_versions<H: HubHost>(
+    host: &H,
+    groups: &[Group],
+) -> Result<BTreeMap<Row, HubVersion>, H::Error> {
+    // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
+    let level = match host.rules().broken(Mutant::SiteVersionReadWeakly) {
+        true => Level::Eventual,
+        false => Level::Strong,
+    };
+    host.read_versions(registers_of(groups), level)
+        .await
+        .map_err(H::partly_applied)
 }
 
 fn invalid_key(error: KeyError) -> Fault {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::chunks::load_record;
 use super::fault::Fault;
 use super::host::DownloadHost;
-use super::messages::{Content, DownloadRequest, SiteCounter, SiteRow, keyed};
+use super::messages::{Content, DownloadReply, DownloadRequest, SiteCounter, SiteRow, keyed};
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::mutants::{Mutant, Rules};
@@ -155,26 +155,7 @@ impl<H: DownloadHost> Downloader<H> {
         let may_wait = std::mem::take(&mut self.has_caught_up);
         let may_sweep = !std::mem::take(&mut self.has_sweep_failed);
         if self.position.reload_began > 0 && !self.position.is_listing && may_sweep {
-            let swept = match self.host.rules().broken(Mutant::SiteReloadDoesNotSweep) {
-                true => Ok(()),
-                false => self.sweep(Hlc(self.position.reload_began)).await,
-            };
-            let rejection = swept.as_ref().err().filter(|it| H::is_invalid_cursor(it));
-            let rejection = rejection.and_then(H::cursor_problem);
-            if let Some(why) = rejection {
-                return self.reload(&why).await;
-            }
-            self.has_sweep_failed = swept.is_err();
-            swept?;
-            return self
-                .save(Position {
-                    reload_began: 0,
-                    has_loaded: true,
-                    complete_ms: self.host.now().wall_ms,
-                    ..self.position.clone()
-                })
-                .await
-                .map(drop);
+            return self.finish_reload().await;
         }
         let sent = self.host.now();
         let reply = self.host.download(self.request(), may_wait).await;
@@ -215,6 +196,50 @@ impl<H: DownloadHost> Downloader<H> {
         if self.position.has_expiry && next.clock_offset_ms != self.position.clock_offset_ms {
             return self.reload("the site's clock has changed").await;
         }
+        self.store_page(&reply, next).await?;
+        self.has_caught_up = !reply.more && self.position.reload_began == 0;
+        if self.has_caught_up {
+            // The hub received the request after it was sent, so this never overstates the freshness.
+            let complete_ms = reply
+                .complete_after_ms
+                .and_then(|it| (sent.monotonic.as_millis() as u64).checked_add_signed(it));
+            self.host
+                .report_complete(complete_ms.map(Duration::from_millis));
+        }
+        Ok(())
+    }
+
+    /// Runs the sweep of a reload that has received all rows, and saves that the reload has ended.
+    async fn finish_reload(&mut self) -> Result<(), H::Error> {
+        let swept = match self.host.rules().broken(Mutant::SiteReloadDoesNotSweep) {
+            true => Ok(()),
+            false => self.sweep(Hlc(self.position.reload_began)).await,
+        };
+        let rejection = swept.as_ref().err().filter(|it| H::is_invalid_cursor(it));
+        let rejection = rejection.and_then(H::cursor_problem);
+        if let Some(why) = rejection {
+            return self.reload(&why).await;
+        }
+        self.has_sweep_failed = swept.is_err();
+        swept?;
+        self.save(Position {
+            reload_began: 0,
+            has_loaded: true,
+            complete_ms: self.host.now().wall_ms,
+            ..self.position.clone()
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Writes the rows of a reply, and then moves to the position `next`.
+    async fn store_page(
+        &mut self,
+        reply: &DownloadReply,
+        mut next: Position,
+    ) -> Result<(), H::Error> {
+        let is_first = self.position.cursor.is_empty();
+        let is_new_keyspace = next.hub_keyspace_id != self.position.hub_keyspace_id;
         if is_first && self.host.rules().broken(Mutant::SiteReloadClearsFirst) {
             self.sweep(Hlc(u64::MAX)).await?;
         }
@@ -242,15 +267,6 @@ impl<H: DownloadHost> Downloader<H> {
             self.save(next).await?;
         } else {
             self.position = next;
-        }
-        self.has_caught_up = !reply.more && self.position.reload_began == 0;
-        if self.has_caught_up {
-            // The hub received the request after it was sent, so this never overstates the freshness.
-            let complete_ms = reply
-                .complete_after_ms
-                .and_then(|it| (sent.monotonic.as_millis() as u64).checked_add_signed(it));
-            self.host
-                .report_complete(complete_ms.map(Duration::from_millis));
         }
         Ok(())
     }

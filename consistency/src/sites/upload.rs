@@ -4,6 +4,7 @@
 //! the hub just before the page is built, so the site's clock does not matter.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -239,64 +240,17 @@ impl<H: UploadHost> Uploader<H> {
         let bytes = lane.pending_bytes;
         let page = match is_pending {
             true => self.pending_page(keyspace, &lane).await?,
-            false => Page {
-                id: self.page_id(&lane, &rows),
-                keyspace: keyspace.to_owned(),
-                instance: lane.instance,
-                hlc: match rows.is_empty() {
-                    true => 0,
-                    false => self.page_time(&hub)?,
-                },
-                rows,
-                is_resent: false,
-            },
+            false => self.new_page(keyspace, &lane, rows, &hub)?,
         };
-        let mut must_hold = match self.uploads(&hub) {
-            // A held page gets a new timestamp, with which an old write would beat the hub's later writes.
-            _ if lacking.is_some() => false,
-            Some(uploads) => !page.rows.iter().all(|it| is_granted(it, uploads)),
-            // The page blocks nothing, but it must not overtake a held page.
-            None => !lane.held.is_empty(),
-        };
-        if !is_pending && !must_hold {
-            self.store_page(lane.clone(), &page, Vec::new()).await?;
-        }
-        // Send a pending page in any case. If the hub applied it before the grant was withdrawn, the hub acknowledges the repeat.
-        let mut applied_ms = 0;
-        if !must_hold || (is_pending && !rules.broken(Mutant::SiteHoldsWithoutRepeat)) {
-            let request = UploadRequest {
-                site_id: self.outbox.site_id,
-                name: self.outbox.name.clone(),
-                page: page.clone(),
-                positions: self.outbox.positions(),
-                hub_keyspace_id: lane.lineage.keyspace_id(),
-            };
-            let sent = self.host.upload(request, bytes).await;
-            match sent {
-                Ok(ms) => (must_hold, applied_ms) = (false, ms),
-                Err(error) if must_hold && hub.name == self.outbox.name && H::is_denial(&error) => {
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        if must_hold {
+        let Some(reported_ms) = self.upload_page(&hub, &lane, &page).await? else {
             if !rules.broken(Mutant::SiteSkipsNewHeldPage) {
                 *insufficient = None;
             }
             self.hold_page(lane, &page).await?;
             return Ok(true);
-        }
+        };
         if id.is_some() {
-            let elapsed = self.host.now().monotonic.saturating_sub(described_at);
-            // Before stored format 5, the hub does not report the time, so take its time now.
-            let applied_ms = match (applied_ms, Hlc(hub.server_hlc).ms()) {
-                (0, 0) => self.host.now().wall_ms,
-                (0, ms) => ms + elapsed.as_millis() as u64,
-                (_, ms) if rules.broken(Mutant::SiteAckHasReplyTime) => {
-                    ms + elapsed.as_millis() as u64
-                }
-                (ms, _) => ms,
-            };
+            let applied_ms = self.applied_ms(reported_ms, &hub, described_at);
             self.keep_page(&mut lane.lineage, &page, applied_ms).await?;
         }
         self.finish_page(&page, lane.lineage).await?;
@@ -304,6 +258,78 @@ impl<H: UploadHost> Uploader<H> {
             self.host.report(UploadProgress::Sent { id, bytes });
         }
         Ok(true)
+    }
+
+    fn new_page(
+        &self,
+        keyspace: &str,
+        lane: &Lane,
+        rows: Vec<SiteRow>,
+        hub: &Description,
+    ) -> Result<Page, H::Error> {
+        Ok(Page {
+            id: self.page_id(lane, &rows),
+            keyspace: keyspace.to_owned(),
+            instance: lane.instance,
+            hlc: match rows.is_empty() {
+                true => 0,
+                false => self.page_time(hub)?,
+            },
+            rows,
+            is_resent: false,
+        })
+    }
+
+    /// Stores a new page as the pending page, and sends the pending page. Returns the time that the hub reports for it, or `None` if the
+    /// site must hold the page.
+    async fn upload_page(
+        &mut self,
+        hub: &Description,
+        lane: &Lane,
+        page: &Page,
+    ) -> Result<Option<u64>, H::Error> {
+        let (is_pending, rules) = (lane.chunks > 0, self.host.rules());
+        let must_hold = match self.uploads(hub) {
+            // A held page gets a new timestamp, with which an old write would beat the hub's later writes.
+            _ if lane.lineage.first_lacking().is_some() => false,
+            Some(uploads) => !page.rows.iter().all(|it| is_granted(it, uploads)),
+            // The page blocks nothing, but it must not overtake a held page.
+            None => !lane.held.is_empty(),
+        };
+        if !is_pending && !must_hold {
+            self.store_page(lane.clone(), page, Vec::new()).await?;
+        }
+        // Send a pending page in any case. If the hub applied it before the grant was withdrawn, the hub acknowledges the repeat.
+        if must_hold && (!is_pending || rules.broken(Mutant::SiteHoldsWithoutRepeat)) {
+            return Ok(None);
+        }
+        let request = UploadRequest {
+            site_id: self.outbox.site_id,
+            name: self.outbox.name.clone(),
+            page: page.clone(),
+            positions: self.outbox.positions(),
+            hub_keyspace_id: lane.lineage.keyspace_id(),
+        };
+        let sent = self.host.upload(request, lane.pending_bytes).await;
+        match sent {
+            Err(error) if must_hold && hub.name == self.outbox.name && H::is_denial(&error) => {
+                Ok(None)
+            }
+            sent => sent.map(Some),
+        }
+    }
+
+    /// When the hub applied a page. Before stored format 5, the hub reports 0, so the site estimates the hub's current time.
+    fn applied_ms(&self, reported_ms: u64, hub: &Description, described_at: Duration) -> u64 {
+        let elapsed = self.host.now().monotonic.saturating_sub(described_at);
+        match (reported_ms, Hlc(hub.server_hlc).ms()) {
+            (0, 0) => self.host.now().wall_ms,
+            (0, ms) => ms + elapsed.as_millis() as u64,
+            (_, ms) if self.host.rules().broken(Mutant::SiteAckHasReplyTime) => {
+                ms + elapsed.as_millis() as u64
+            }
+            (ms, _) => ms,
+        }
     }
 
     /// The prefixes of a keyspace that the hub lets this site upload. `None` if the site cannot upload any.
