@@ -221,7 +221,8 @@ impl Replica {
         })
     }
 
-    fn resolved_here(&self, now: Now, keyspace: KeyspaceId) -> Result<Resolved, Refusal> {
+    /// The shards of a keyspace whose changes this node serves. Fails if this node cannot serve a stream of the keyspace.
+    fn streamed_shards(&self, keyspace: KeyspaceId) -> Result<Vec<(ShardId, &Shard)>, Refusal> {
         let held = self.shards.range(ShardId::all_of(keyspace));
         let read: Vec<(ShardId, &Shard)> = held
             .filter(|(shard, _)| self.reads_shard(**shard) && !self.lacks_missed(**shard))
@@ -236,6 +237,11 @@ impl Replica {
             let why = "this node has no change history for the keyspace; try another node";
             return Err(Refusal::not_applied(Reason::NotHere, why));
         }
+        Ok(read)
+    }
+
+    fn resolved_here(&self, now: Now, keyspace: KeyspaceId) -> Result<Resolved, Refusal> {
+        let read = self.streamed_shards(keyspace)?;
         let mut times: BTreeMap<RegionId, Hlc> = BTreeMap::new();
         for (shard, held) in &read {
             for (region, nodes) in held.placement.writers().regions() {

@@ -156,43 +156,27 @@ impl Replica {
         });
     }
 
-    /// Limits resolved timestamps to the stable timestamp.
-    pub(super) fn stable(&self, now: Now, mut resolved: Resolved, level: ChangeLevel) -> Resolved {
-        let writers_only = level == ChangeLevel::StableInWriters && self.writes_format_4();
-        let mut settled = self.settled_everywhere();
-        if writers_only {
-            settled.extend(self.remembered_settled());
-        }
-        if !settled.is_empty() {
-            self.skip_settled_regions(&mut resolved, &mut settled);
-        }
-        let writes = |node: NodeId| {
-            self.shards_read_for(&resolved)
-                .any(|it| it.placement.writers().contains(node))
-        };
-        let is_skipped = |it: &NodeId| writers_only && writes(*it);
-        let skipped: Vec<NodeId> = settled.iter().copied().filter(is_skipped).collect();
-        let own = resolved
-            .writers
-            .iter()
-            .map(|it| resolved.times.get(*it))
-            .min();
-        let (own, stage) = (own.unwrap_or_default(), self.moves().since);
-        let report = |node| match self.peers.get(&node) {
-            // This peer may have heard from the new store of a skipped writer, so its report can cover entries that this node lacks.
-            Some(peer) if !skipped.iter().all(|it| self.is_settled_at(peer, *it)) => Hlc::ZERO,
-            Some(peer) if !self.rules.broken(Mutant::StableHere) => {
-                peer.applied.of(resolved.keyspace, stage)
-            }
-            _ => own,
-        };
+    /// Whether a node writes any of the shards that are read.
+    fn is_writer_for(&self, resolved: &Resolved, node: NodeId) -> bool {
+        self.shards_read_for(resolved)
+            .any(|it| it.placement.writers().contains(node))
+    }
+
+    /// Returns all current replicas of the shards that are read, and the replicas among them that the stable timestamp waits for.
+    fn stable_replicas(
+        &self,
+        resolved: &Resolved,
+        settled: &BTreeSet<NodeId>,
+        writers_only: bool,
+        report: &impl Fn(NodeId) -> Hlc,
+    ) -> (BTreeSet<NodeId>, BTreeSet<NodeId>) {
         let counts = |region: RegionId| {
             !writers_only
                 || resolved.writers.contains(&region)
                 || self.rules.broken(Mutant::WritersOnlyWaitsForReaders)
         };
         let sets: BTreeMap<&Vec<NodeId>, bool> = self
-            .shards_read_for(&resolved)
+            .shards_read_for(resolved)
             .flat_map(|it| it.placement.readers().regions())
             .map(|(region, set)| (set, counts(*region)))
             .collect();
@@ -202,7 +186,7 @@ impl Replica {
             && !self.rules.broken(Mutant::StableWaitsForAll);
         let by_majority = writers_only
             && (settled.is_empty() || !self.rules.broken(Mutant::WritersOnlyNeedsAllInEviction));
-        let sealed = self.sealed_writers(&resolved);
+        let sealed = self.sealed_writers(resolved);
         let (mut all, mut awaited) = (BTreeSet::new(), BTreeSet::new());
         for (set, is_counted) in sets {
             let replicas: Vec<NodeId> = set
@@ -223,27 +207,69 @@ impl Replica {
                 awaited.extend(replicas);
             }
         }
+        (all, awaited)
+    }
+
+    /// The peers that hold the stable timestamp back because they are unreachable or report no progress.
+    fn silent_peers(
+        &self,
+        now: Now,
+        resolved: &Resolved,
+        settled: &BTreeSet<NodeId>,
+        writers_only: bool,
+    ) -> Vec<NodeId> {
+        let writes = |node: NodeId| self.is_writer_for(resolved, node);
+        let held = || self.shards_read_for(resolved);
+        // Until an evicted writer is settled, every replica can be the cause.
+        let is_unsettled = |it: &NodeId| self.is_evicted(*it) && !settled.contains(it);
+        let needs_all =
+            !writers_only || self.peers.keys().any(|it| is_unsettled(it) && writes(*it));
+        let silent = self.peers.iter().filter(|(node, it)| {
+            let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
+            let holds = || held().any(|it| it.holders().contains(**node));
+            let matters = || match needs_all {
+                true => !self.writes_format_4() || holds(),
+                false => writes(**node),
+            };
+            says_nothing && self.delays_stable(**node, it, settled) && matters()
+        });
+        silent.map(|it| *it.0).collect()
+    }
+
+    /// Limits resolved timestamps to the stable timestamp.
+    pub(super) fn stable(&self, now: Now, mut resolved: Resolved, level: ChangeLevel) -> Resolved {
+        let writers_only = level == ChangeLevel::StableInWriters && self.writes_format_4();
+        let mut settled = self.settled_everywhere();
+        if writers_only {
+            settled.extend(self.remembered_settled());
+        }
+        if !settled.is_empty() {
+            self.skip_settled_regions(&mut resolved, &mut settled);
+        }
+        let is_skipped = |it: &NodeId| writers_only && self.is_writer_for(&resolved, *it);
+        let skipped: Vec<NodeId> = settled.iter().copied().filter(is_skipped).collect();
+        let own = resolved
+            .writers
+            .iter()
+            .map(|it| resolved.times.get(*it))
+            .min();
+        let (own, stage) = (own.unwrap_or_default(), self.moves().since);
+        let report = |node| match self.peers.get(&node) {
+            // This peer may have heard from the new store of a skipped writer, so its report can cover entries that this node lacks.
+            Some(peer) if !skipped.iter().all(|it| self.is_settled_at(peer, *it)) => Hlc::ZERO,
+            Some(peer) if !self.rules.broken(Mutant::StableHere) => {
+                peer.applied.of(resolved.keyspace, stage)
+            }
+            _ => own,
+        };
+        let (all, awaited) = self.stable_replicas(&resolved, &settled, writers_only, &report);
         let reached =
             |nodes: &BTreeSet<NodeId>| nodes.iter().map(|it| report(*it)).fold(own, Hlc::min);
         let (time, on_every_replica) = (reached(&awaited), reached(&all));
         if self.is_report_late(time) {
             // Report the unresponsive nodes first. They are the likely cause, because they also hold back every node that waits for their
             // writes. If there are none, report the slowest replicas.
-            let held = || self.shards_read_for(&resolved);
-            // Until an evicted writer is settled, every replica can be the cause.
-            let is_unsettled = |it: &NodeId| self.is_evicted(*it) && !settled.contains(it);
-            let needs_all =
-                !writers_only || self.peers.keys().any(|it| is_unsettled(it) && writes(*it));
-            let silent = self.peers.iter().filter(|(node, it)| {
-                let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
-                let holds = || held().any(|it| it.holders().contains(**node));
-                let matters = || match needs_all {
-                    true => !self.writes_format_4() || holds(),
-                    false => writes(**node),
-                };
-                says_nothing && self.delays_stable(**node, it, &settled) && matters()
-            });
-            let mut waits_for: Vec<NodeId> = silent.map(|it| *it.0).collect();
+            let mut waits_for = self.silent_peers(now, &resolved, &settled, writers_only);
             if waits_for.is_empty() {
                 waits_for.extend(
                     awaited
