@@ -178,17 +178,28 @@ impl Replica {
             until,
         };
         self.set_timer(until, Timer::Range(id));
+        self.request_reports(turn, &shards, &request, &round.own.rows);
+        self.strong.ranges.forget(id);
+        self.strong.ranges.jobs.insert(round.number, id);
+        self.strong.ranges.rounds.insert(id, round);
+    }
+
+    /// Sends a request to every voter of these shards. `own` has this replica's rows in the range.
+    fn request_reports(
+        &mut self,
+        turn: &mut Turn<'_>,
+        shards: &[ShardId],
+        request: &RangeRequest,
+        own: &[ListedRow],
+    ) {
         let held = shards.iter().filter_map(|it| self.shards.get(it));
         let voters: BTreeSet<NodeId> = held.flat_map(|it| it.voters().nodes()).collect();
         for node in voters {
             match node == self.me.node {
-                true => self.on_read_range(turn, node, &request, Some(&round.own.rows)),
+                true => self.on_read_range(turn, node, request, Some(own)),
                 false => self.send(turn, node, Message::ReadRange(Box::new(request.clone()))),
             }
         }
-        self.strong.ranges.forget(id);
-        self.strong.ranges.jobs.insert(round.number, id);
-        self.strong.ranges.rounds.insert(id, round);
     }
 
     /// Counts a voter's report.

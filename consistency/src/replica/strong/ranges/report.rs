@@ -81,36 +81,7 @@ impl Replica {
         own: Option<&[ListedRow]>,
     ) -> Result<(RangeReport, RunFinder), Damaged> {
         let mut query = request.query.clone();
-        let mut report = RangeReport {
-            round: request.round,
-            keyspace: query.keyspace(),
-            shards: query.shards(),
-            rows: Vec::new(),
-            next: None,
-            obstacle: None,
-            omitted: None,
-        };
-        let votes_on = |shard: &ShardId| {
-            self.shards
-                .get(shard)
-                .is_some_and(|it| it.voters().contains(self.me.node))
-        };
-        report
-            .shards
-            .retain(|it| it.keyspace == report.keyspace && votes_on(it));
-        if let RangeQuery::Index(query) = &mut query {
-            let voted = report.shards.len();
-            report
-                .shards
-                .retain(|it| self.has_complete_index(query.index, *it));
-            report.obstacle = (report.shards.len() < voted).then_some(RangeObstacle::IndexBuilding);
-            let complete = report.shards.len();
-            report.shards.retain(|it| !self.has_damaged_row(*it));
-            if report.shards.len() < complete {
-                report.obstacle = Some(RangeObstacle::Damaged);
-            }
-            query.shards.clone_from(&report.shards);
-        }
+        let mut report = self.empty_report(request.round, &mut query);
         if report.shards.is_empty() {
             return Ok((report, RunFinder::default()));
         }
@@ -157,6 +128,41 @@ impl Replica {
         report.next = listing.next;
         report.omitted = Some(runs.context()).filter(|it| !it.is_empty());
         Ok((report, runs))
+    }
+
+    /// A report without rows, which lists the shards for which this node can vote. Limits an index query to those shards.
+    fn empty_report(&self, round: u64, query: &mut RangeQuery) -> RangeReport {
+        let mut report = RangeReport {
+            round,
+            keyspace: query.keyspace(),
+            shards: query.shards(),
+            rows: Vec::new(),
+            next: None,
+            obstacle: None,
+            omitted: None,
+        };
+        let votes_on = |shard: &ShardId| {
+            self.shards
+                .get(shard)
+                .is_some_and(|it| it.voters().contains(self.me.node))
+        };
+        report
+            .shards
+            .retain(|it| it.keyspace == report.keyspace && votes_on(it));
+        if let RangeQuery::Index(query) = query {
+            let voted = report.shards.len();
+            report
+                .shards
+                .retain(|it| self.has_complete_index(query.index, *it));
+            report.obstacle = (report.shards.len() < voted).then_some(RangeObstacle::IndexBuilding);
+            let complete = report.shards.len();
+            report.shards.retain(|it| !self.has_damaged_row(*it));
+            if report.shards.len() < complete {
+                report.obstacle = Some(RangeObstacle::Damaged);
+            }
+            query.shards.clone_from(&report.shards);
+        }
+        report
     }
 
     /// Lists the rows that this voter reports to another replica.
