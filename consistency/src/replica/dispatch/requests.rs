@@ -59,6 +59,11 @@ impl Replica {
             self.finish(turn, id, Err(refusal));
             return;
         }
+        self.route_job(turn, id);
+    }
+
+    /// Delays, forwards or rejects a valid request, or passes it to the subsystem for its level.
+    fn route_job(&mut self, turn: &mut Turn<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
