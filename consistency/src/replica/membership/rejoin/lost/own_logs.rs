@@ -3,7 +3,7 @@
 //! When peers send their accepted values, they also report how much of the lost store's logs they have. The node copies those entries, ends
 //! the old logs there, and starts new logs.
 
-use super::RecoveryPhase;
+use super::{RecoveryPhase, VoteRecovery};
 use crate::effect::Note;
 use crate::key::ShardId;
 use crate::layout;
@@ -81,13 +81,7 @@ impl Replica {
             // The node may have copied the rows before it knew of the loss, or before a restart.
             self.plan_history_recovery(turn, *shard);
         }
-        // Continue the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard
-        // epochs that this recovery chose are clock values, and are such a bound. Peers received them in the vote requests, so they
-        // recognize the old disk as outdated if it returns.
-        let epochs = votes.shards.values().map(|it| it.epoch.n);
-        let above = epochs.fold(self.membership.seen_by_peers, u64::max);
-        self.store_sequence = self.store_sequence.max(above);
-        self.membership.opened_sequence = self.store_sequence;
+        self.continue_store_sequence(&votes);
         self.membership.previous_start_confirmed = true;
         self.eventual.recent_mut().confirm_watermark();
         self.renew_origin(turn);
@@ -103,8 +97,32 @@ impl Replica {
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
             self.end_lost_logs(turn, &told, gap);
         }
-        // Make the next heartbeats list each of the lost store's logs, even an empty one. Peers keep waiting for the log positions that the
-        // lost store reported, until this store reports lower positions.
+        self.announce_lost_logs(turn, told);
+        self.commit_pending_entries(turn);
+        self.membership.reset_sealer();
+        self.acknowledge_region(turn);
+        self.send_heartbeats_now(turn);
+        self.membership.deciding.hurry();
+        // Compare all rows with the peers now. Before the loss, repair may have given one peer a row whose log entry only the lost store
+        // had. No log would bring that row to the other peers.
+        if !self.rules.broken(Mutant::ReadmittedUncompared) {
+            self.begin_sweep(turn.now.monotonic, true, true);
+        }
+    }
+
+    /// Continues the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard
+    /// epochs that this recovery chose are clock values, and are such a bound. Peers received them in the vote requests, so they
+    /// recognize the old disk as outdated if it returns.
+    fn continue_store_sequence(&mut self, votes: &VoteRecovery) {
+        let epochs = votes.shards.values().map(|it| it.epoch.n);
+        let above = epochs.fold(self.membership.seen_by_peers, u64::max);
+        self.store_sequence = self.store_sequence.max(above);
+        self.membership.opened_sequence = self.store_sequence;
+    }
+
+    /// Makes the next heartbeats list each of the lost store's logs, even an empty one. Peers keep waiting for the log positions that the
+    /// lost store reported, until this store reports lower positions.
+    fn announce_lost_logs(&mut self, turn: &mut Turn<'_>, told: Vec<(ShardId, Origin)>) {
         for (shard, origin) in told {
             if let Some(held) = self
                 .shards
@@ -117,15 +135,5 @@ impl Replica {
             }
         }
         self.announce_all_logs_again();
-        self.commit_pending_entries(turn);
-        self.membership.reset_sealer();
-        self.acknowledge_region(turn);
-        self.send_heartbeats_now(turn);
-        self.membership.deciding.hurry();
-        // Compare all rows with the peers now. Before the loss, repair may have given one peer a row whose log entry only the lost store
-        // had. No log would bring that row to the other peers.
-        if !self.rules.broken(Mutant::ReadmittedUncompared) {
-            self.begin_sweep(turn.now.monotonic, true, true);
-        }
     }
 }
