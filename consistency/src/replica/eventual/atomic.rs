@@ -2,7 +2,8 @@
 //!
 //! The rows of a partition key are in one shard, so all changes fit in one log entry. Every replica applies all changes of an entry at
 //! once, and stores them in one atomic batch. Readers therefore never see a partial write, and no commit protocol is needed. The `strong`
-//! level has no equivalent, because a strong operation covers one row.
+//! level does not use this path. There, a transaction (`unstable/transaction.rs`) changes several registers together, and a bundle keeps the
+//! registers of a partition key in one row.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +32,8 @@ pub(crate) fn check(
 ) -> Result<(), Refusal> {
     let refuse = |reason, message: String| Err(Refusal::not_applied(reason, message));
     if request.level == Level::Strong {
-        let message = "atomic writes to several rows do not support level strong, which covers only one row at a time; \
-            write at level eventual or session, or use a bundle keyspace";
+        let message = "atomic writes to several rows do not support level strong in this keyspace; nothing was applied; \
+            use a transaction for registers, write at level eventual or session, or use a bundle keyspace";
         return refuse(Reason::LevelNotSupported, message.into());
     }
     let count = changes.len();
