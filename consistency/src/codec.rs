@@ -593,8 +593,8 @@ impl Encode for Row {
         out.bytes(self.as_bytes());
     }
     fn decode(input: &mut Decoder) -> Decoded<Row> {
-        // Copy the key. Row keys stay in in-memory tables that limit their number of entries, but not their bytes. A slice would keep
-        // its whole input alive, and even a short input can be part of a large receive buffer or storage block.
+        // Copy the key. Row keys stay in in-memory tables, and a slice would keep its whole input alive.
+        // Even a short input can be part of a large receive buffer or storage block.
         let name = input.copied_bytes("row")?;
         Row::from_bytes(name).ok_or(DecodeError::Malformed { what: "row" })
     }

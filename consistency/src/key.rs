@@ -23,10 +23,12 @@ use crate::limits::{ELEMENT_BYTES_MAX, KEY_BYTES_MAX};
 
 mod endpoint;
 mod field;
+mod map;
 mod range;
 
 pub(crate) use endpoint::KEY_PREFIX as ENDPOINT_KEY_PREFIX;
 pub use field::{Field, FieldType};
+pub(crate) use map::RowMap;
 pub use range::{Bounds, KeyRange, Order};
 
 /// The ID of a node, which is one process with one data directory. The topology assigns the ID, which is unique in the cluster.
@@ -185,6 +187,11 @@ impl Row {
     /// The storage key.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
+    }
+
+    /// Copies the key into an allocation of its own. A clone can be a slice that keeps a whole message or storage block allocated.
+    pub(crate) fn detached(&self) -> Row {
+        Row(Bytes::copy_from_slice(&self.0))
     }
 
     /// The shard the row belongs to.

@@ -32,6 +32,10 @@ pub(crate) mod transactions;
 /// Longest partition key plus sort key, bytes. The limit bounds memory, because every operation in progress holds its key.
 pub const KEY_BYTES_MAX: usize = 4096;
 
+/// The average length of the storage keys, in bytes, up to which an in-memory table holds its maximum number of rows (`key/map.rs`). With
+/// longer keys it holds fewer rows. The keys of reserved ballots, owners, damaged rows and queued quotas thus take about 6.5 MiB at most.
+pub(crate) const TABLE_KEY_BYTES: usize = 256;
+
 /// Longest register value or set element, bytes. One value must fit in one peer message.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::key::{KeyspaceId, NodeId, RegionId, Row, ShardId};
+use crate::key::{KeyspaceId, NodeId, RegionId, Row, RowMap, ShardId};
 use crate::limits::SPREAD_DELAY_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -37,7 +37,7 @@ use crate::replica::stored::range_after;
 #[derive(Debug, Default)]
 pub(super) struct QuotaSpreading {
     /// Rows, each with the time at which it is checked.
-    queue: BTreeMap<Row, Duration>,
+    queue: RowMap<Duration>,
     /// The shard that is being scanned, and the last key that was read in it.
     scan: Option<(ShardId, Bytes)>,
     /// Whether another scan must follow the current one.
@@ -49,9 +49,11 @@ pub(super) struct QuotaSpreading {
 }
 
 impl QuotaSpreading {
-    fn enqueue(&mut self, row: Row, now: Duration) {
+    fn enqueue(&mut self, row: &Row, now: Duration) {
         let due = now + Duration::from_millis(SPREAD_DELAY_MS);
-        self.queue.entry(row).or_insert(due);
+        if !self.queue.contains_key(row) {
+            self.queue.insert(row, due);
+        }
     }
 }
 
@@ -68,9 +70,9 @@ impl EventualState {
         if !matches!(record.state, State::Quota(_)) || spreading.queue.contains_key(row) {
             return;
         }
-        match spreading.queue.len() < queue_max {
-            true => spreading.enqueue(row.clone(), now),
-            false => spreading.needs_scan = true,
+        match spreading.queue.is_full(queue_max) {
+            true => spreading.needs_scan = true,
+            false => spreading.enqueue(row, now),
         }
     }
 }
@@ -164,7 +166,7 @@ impl Replica {
         }
         if self.is_collecting_shares(&row) {
             // A waiting write is collecting shares of this quota. A transfer would give them away, so check the row again later.
-            self.eventual.spreading.enqueue(row, turn.now.monotonic);
+            self.eventual.spreading.enqueue(&row, turn.now.monotonic);
             return Ok(());
         }
         let quota = self.quota(turn, &row)?;
@@ -219,7 +221,8 @@ impl Replica {
     /// Adds the next page of the scan to the queue.
     fn scan_quotas(&mut self, turn: &mut Turn<'_>) {
         let spreading = &mut self.eventual.spreading;
-        if spreading.queue.len() > self.batches.caps.spread_queue {
+        // The scan pauses only beyond the cap, and can exceed it by one page.
+        if spreading.queue.is_full(self.batches.caps.spread_queue + 1) {
             return;
         }
         let mut scan = spreading.scan.take();
@@ -258,7 +261,7 @@ impl Replica {
             *room = room.saturating_sub(key.len() + record.len());
             let key = Bytes::copy_from_slice(key);
             if let Some(row) = Row::from_bytes(key.clone()).filter(|it| !it.is_internal()) {
-                spreading.enqueue(row, now);
+                spreading.enqueue(&row, now);
             }
             if *room > 0 {
                 return ControlFlow::Continue(());

@@ -26,12 +26,11 @@
 //! A *batch* is the strong operations on one row that a coordinator proposes together. A *round* is one numbered exchange of requests and
 //! responses.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::effect::Note;
-use crate::key::{NodeId, Row};
+use crate::key::{NodeId, Row, RowMap};
 use crate::limits::{
     COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, HEARTBEAT_IDLE_MS,
     OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNER_WAIT_MS,
@@ -79,7 +78,7 @@ pub(crate) struct ForwardedGroup {
 /// A ballot of the owner of each recently contended row, and the time at which that hint expires.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owners {
-    rows: BTreeMap<Row, (Ballot, Duration)>,
+    rows: RowMap<(Ballot, Duration)>,
 }
 
 impl Owners {
@@ -89,13 +88,13 @@ impl Owners {
     }
 
     fn keep(&mut self, row: &Row, owner: Ballot, now: Duration, most: usize) {
-        if self.rows.len() >= most {
+        if self.rows.is_full(most) {
             self.rows.retain(|_, (_, until)| now < *until);
         }
         // An owner is only a hint, so it can be omitted when the table is full.
-        if self.rows.len() < most || self.rows.contains_key(row) {
+        if !self.rows.is_full(most) || self.rows.contains_key(row) {
             let until = now + Duration::from_millis(OWNER_KEPT_MS);
-            self.rows.insert(row.clone(), (owner, until));
+            self.rows.insert(row, (owner, until));
         }
     }
 
@@ -605,5 +604,24 @@ impl Replica {
         for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
             self.reclaim_batches(turn, &row, Some(node));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::TABLE_KEY_BYTES;
+
+    #[test]
+    fn owners_of_long_keys_are_omitted_until_earlier_hints_expire() {
+        let row = |number: usize| Row::numbered(number, 8 * TABLE_KEY_BYTES);
+        let mut owners = Owners::default();
+        for number in 0..16 {
+            owners.keep(&row(number), Ballot::ZERO, Duration::ZERO, 16);
+        }
+        assert_eq!(owners.rows.len(), 2);
+        let later = Duration::from_millis(OWNER_KEPT_MS);
+        owners.keep(&row(9), Ballot::ZERO, later, 16);
+        assert_eq!(owners.of(&row(9), later), Some(Ballot::ZERO));
     }
 }

@@ -9,11 +9,10 @@
 //!
 //! A *slot* is an acceptor's stored promise and accepted value for one row.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::effect::Note;
-use crate::key::{Row, ShardId};
+use crate::key::{Row, RowMap, ShardId};
 use crate::layout;
 use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS};
 use crate::mutants::Mutant;
@@ -31,17 +30,17 @@ use crate::replica::{Replica, Timer};
 /// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old generation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeptBallots {
-    young: BTreeMap<Row, (Kept, Duration)>,
-    old: BTreeMap<Row, (Kept, Duration)>,
+    young: RowMap<(Kept, Duration)>,
+    old: RowMap<(Kept, Duration)>,
 }
 
 impl KeptBallots {
     fn keep(&mut self, row: &Row, kept: Kept, now: Duration, most: usize) {
-        if self.young.len() >= most / 2 {
+        if self.young.is_full(most / 2) {
             self.old = std::mem::take(&mut self.young);
         }
         let until = now + Duration::from_millis(KEPT_FOR_MS);
-        self.young.insert(row.clone(), (kept, until));
+        self.young.insert(row, (kept, until));
     }
 
     fn has(&self, row: &Row) -> bool {
@@ -153,5 +152,29 @@ impl Replica {
             return None;
         }
         Some((kept.ballot, kept.base(&slot, self.rules)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::TABLE_KEY_BYTES;
+
+    #[test]
+    fn reserved_ballots_of_long_keys_are_evicted_sooner() {
+        let kept = Kept {
+            ballot: Ballot::ZERO,
+            after: Ballot::ZERO,
+        };
+        for (bytes, first_kept) in [(16, 0), (8 * TABLE_KEY_BYTES, 56)] {
+            let mut ballots = KeptBallots::default();
+            for number in 0..64 {
+                ballots.keep(&Row::numbered(number, bytes), kept, Duration::ZERO, 64);
+            }
+            for number in 0..64 {
+                let taken = ballots.take(&Row::numbered(number, bytes), Duration::ZERO);
+                assert_eq!(taken.is_some(), number >= first_kept);
+            }
+        }
     }
 }

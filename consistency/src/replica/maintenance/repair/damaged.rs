@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
-use crate::key::{KeyRange, NodeId, Row, ShardId};
+use crate::key::{KeyRange, NodeId, Row, RowMap, ShardId};
 use crate::layout;
 use crate::limits::{DAMAGED_ROWS_MS, REPAIR_LAG_MAX};
 use crate::message::{End, Repair};
@@ -30,14 +30,14 @@ use crate::version::{Origin, Seq};
 #[derive(Debug, Default)]
 pub(super) struct DamagedRows {
     /// Each row, with the number of times that it has been requested.
-    rows: BTreeMap<Row, usize>,
+    rows: RowMap<usize>,
     request_at: Duration,
 }
 
 impl DamagedRows {
     pub(super) fn insert(&mut self, row: Row, most: usize) {
-        if self.rows.len() < most {
-            self.rows.entry(row).or_default();
+        if !self.rows.is_full(most) && !self.rows.contains_key(&row) {
+            self.rows.insert(&row, 0);
         }
     }
 
@@ -91,7 +91,7 @@ impl Replica {
                     .repairs
                     .damaged
                     .rows
-                    .insert(row.clone(), attempts + 1);
+                    .insert(&row, attempts + 1);
                 requests.entry((node, shard)).or_default().push(row);
             }
         }
@@ -250,5 +250,22 @@ impl Replica {
             }
         }
         Some(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::TABLE_KEY_BYTES;
+
+    #[test]
+    fn damaged_rows_with_long_keys_fill_the_queue_sooner() {
+        for (bytes, queued) in [(16, 16), (8 * TABLE_KEY_BYTES, 2)] {
+            let mut damaged = DamagedRows::default();
+            for number in 0..20 {
+                damaged.insert(Row::numbered(number, bytes), 16);
+            }
+            assert_eq!(damaged.len(), queued);
+        }
     }
 }
