@@ -13,6 +13,8 @@
 
 use std::collections::BTreeMap;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::clock::Hlc;
 use crate::key::{NodeId, Row};
 use crate::message::Vote;
@@ -23,10 +25,13 @@ use crate::tombstone::Collect;
 use crate::version::{Ballot, Origin};
 
 /// An upper bound for the time of each row's latest event. It is exact for the rows with recent events.
+///
+/// Rows are listed by a hash, so that long keys take no more memory. Rows with the same hash share the later of their times. That is still
+/// an upper bound, so a collision can only delay a batch or a collection, as the floor does.
 #[derive(Debug, Default)]
 struct RowTimes {
-    young: BTreeMap<Row, Hlc>,
-    old: BTreeMap<Row, Hlc>,
+    young: BTreeMap<u64, Hlc>,
+    old: BTreeMap<u64, Hlc>,
     /// The bound for the events that are no longer listed.
     floor: Hlc,
 }
@@ -37,12 +42,13 @@ impl RowTimes {
             let dropped = std::mem::replace(&mut self.old, std::mem::take(&mut self.young));
             self.floor = dropped.into_values().fold(self.floor, Hlc::max);
         }
-        let known = self.young.entry(row.clone()).or_default();
+        let known = self.young.entry(xxh3_64(row.as_bytes())).or_default();
         *known = time.max(*known);
     }
 
     fn of(&self, row: &Row) -> Hlc {
-        let listed = self.young.get(row).into_iter().chain(self.old.get(row));
+        let hash = xxh3_64(row.as_bytes());
+        let listed = self.young.get(&hash).into_iter().chain(self.old.get(&hash));
         listed.copied().fold(self.floor, Hlc::max)
     }
 }
@@ -124,5 +130,14 @@ mod tests {
         assert!(times.young.len() + times.old.len() <= ROW_TIMES_MAX);
         assert!((1..=last).all(|n| times.of(&row(n)) >= Hlc(n)));
         assert_eq!(times.of(&row(last - 1)), Hlc(last - 1));
+    }
+
+    #[test]
+    fn row_times_keep_no_key() {
+        let (mut times, row) = (RowTimes::default(), Row::numbered(1, 4096));
+        times.raise(&row, Hlc(7), ROW_TIMES_MAX);
+        assert!(row.as_bytes().is_unique());
+        assert_eq!(times.of(&row), Hlc(7));
+        assert_eq!(times.of(&Row::numbered(2, 4096)), Hlc::ZERO);
     }
 }
