@@ -23,7 +23,7 @@
 //! | `GROUP_READ_BYTES_MAX` | It ends a group whose values a node charges to its memory budget. `node/src/grpc/tests/transactions.rs` exceeds it. |
 //! | `PAGE_ROWS_MAX`, `PINS_MAX`, `REPLACED_MAX`, `RECORD_ATTEMPTS_MAX`, `EPOCHS_MAX`, `EARLIER_RESTORES_MAX`, `DISCARDED_AT_ONCE` | They belong to the link of edge sites, which is outside the replica. |
 //! | `SMALL_ROW_BYTES` | It decides only which rows of an endpoint a full disk accepts. |
-//! | `TURNS_MAX`, `HOT_ROWS_MAX`, `LANES_KEPT` | They limit only the hints by which transactions take turns. |
+//! | `TURNS_MAX`, `HOT_ROWS_MAX`, `HOT_BYTES_MAX`, `HOT_ROW_BYTES`, `LANES_KEPT` | They limit only the hints by which transactions take turns. |
 //! | `TABLE_KEY_BYTES` | It scales adjustable caps. A table takes the same path whether its rows or its bytes have filled it. |
 //! | `LATER_DOUBTS_MAX` | Beyond it, a session is told of a loss only afterward, as after a restart. |
 //! | `REQUEST_ID_CACHE_BYTES` | With a small cache, a step would evict the tables on which its prediction relies. |

@@ -22,6 +22,13 @@ pub(crate) const GROUP_BYTES_MAX: usize = INTENT_BYTES_MAX / 4;
 /// charge of a node's memory budget.
 pub(crate) const GROUP_READ_BYTES_MAX: usize = 12 << 20;
 
+/// Bytes of the hot rows that all lanes of a node's queue remember. Beyond it, the next call makes the lanes forget them, which costs only
+/// time.
+pub(crate) const HOT_BYTES_MAX: usize = 4 << 20;
+
+/// Bytes that are counted for a hot row besides its key.
+pub(crate) const HOT_ROW_BYTES: usize = 192;
+
 /// Milliseconds that each further transaction of an attempt adds to the timeout of its intents.
 pub(crate) const INTENT_MS_PER_MEMBER: u64 = 5;
 

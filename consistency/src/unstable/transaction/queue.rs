@@ -12,13 +12,16 @@
 //! Only speed and fairness depend on who waits. Safety depends on the rules in [`Call::may_join`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
 use super::{Call, Member, Quorums};
 use crate::key::Row;
-use crate::limits::transactions::{GROUP_MEMBERS_MAX, GROUP_ROWS_MAX};
+use crate::limits::transactions::{
+    GROUP_MEMBERS_MAX, GROUP_ROWS_MAX, HOT_BYTES_MAX, HOT_ROW_BYTES,
+};
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 
@@ -35,6 +38,8 @@ struct Lanes<M> {
     rules: Rules,
     tickets: u64,
     by_quorums: BTreeMap<Quorums, Lane<M>>,
+    /// The memory of the hot rows of all lanes and groups.
+    hot_bytes: Arc<AtomicUsize>,
 }
 
 /// The calls that need the same quorums. The queue shares a lane with its running groups.
@@ -52,6 +57,8 @@ struct State<M> {
     held: BTreeMap<Row, Ticket>,
     /// The hot rows that no group has taken yet.
     hot: BTreeMap<Row, Arc<HotRows>>,
+    /// The queue's count of the memory of hot rows.
+    hot_bytes: Arc<AtomicUsize>,
     /// Whether a waiting call may have become free to start.
     has_changed: bool,
 }
@@ -62,6 +69,31 @@ struct HotRows {
     rows: Vec<Row>,
     /// The time at which that group committed.
     at: Duration,
+    /// The queue's count, which includes these rows until the last reference to them is dropped.
+    hot_bytes: Arc<AtomicUsize>,
+}
+
+impl HotRows {
+    fn new(rows: &[Row], at: Duration, hot_bytes: &Arc<AtomicUsize>) -> HotRows {
+        let hot = HotRows {
+            rows: rows.iter().map(Row::detached).collect(),
+            at,
+            hot_bytes: Arc::clone(hot_bytes),
+        };
+        hot_bytes.fetch_add(hot.bytes(), Ordering::Relaxed);
+        hot
+    }
+
+    fn bytes(&self) -> usize {
+        let keys = self.rows.iter().map(Row::as_bytes);
+        keys.map(|it| it.len() + HOT_ROW_BYTES).sum()
+    }
+}
+
+impl Drop for HotRows {
+    fn drop(&mut self) {
+        self.hot_bytes.fetch_sub(self.bytes(), Ordering::Relaxed);
+    }
 }
 
 struct Waiting<M> {
@@ -125,6 +157,7 @@ impl<M> Queue<M> {
             rules,
             tickets: 0,
             by_quorums: BTreeMap::new(),
+            hot_bytes: Arc::default(),
         })))
     }
 
@@ -147,6 +180,7 @@ impl<M: Member> Queue<M> {
     /// Adds a call.
     pub fn push(&self, member: M) -> Queued<M> {
         let lanes = &mut *lock(&self.0);
+        lanes.limit_hot_rows();
         lanes.tickets += 1;
         let (ticket, call) = (Ticket(lanes.tickets), Arc::clone(member.call()));
         let kept = call.kept_claims.as_ref();
@@ -164,6 +198,15 @@ impl<M: Member> Queue<M> {
 }
 
 impl<M> Lanes<M> {
+    /// Forgets the hot rows of all lanes if they take too much memory. An idle lane would otherwise keep its rows forever.
+    fn limit_hot_rows(&self) {
+        if self.hot_bytes.load(Ordering::Relaxed) > HOT_BYTES_MAX {
+            for lane in self.by_quorums.values() {
+                lock(&lane.0).hot.clear();
+            }
+        }
+    }
+
     fn of(&mut self, call: &Call) -> &Lane<M> {
         let shared = Quorums::new();
         let quorums = match self.rules.broken(Mutant::QuorumsShareLane) {
@@ -174,19 +217,21 @@ impl<M> Lanes<M> {
             if self.by_quorums.len() >= LANES_KEPT {
                 self.by_quorums.retain(|_, it| !it.is_idle());
             }
-            self.by_quorums.insert(quorums.clone(), Lane::new());
+            let lane = Lane::new(Arc::clone(&self.hot_bytes));
+            self.by_quorums.insert(quorums.clone(), lane);
         }
         &self.by_quorums[quorums]
     }
 }
 
 impl<M> Lane<M> {
-    fn new() -> Lane<M> {
+    fn new(hot_bytes: Arc<AtomicUsize>) -> Lane<M> {
         Lane(Arc::new(Mutex::new(State {
             waiting: BTreeMap::new(),
             wanted: BTreeMap::new(),
             held: BTreeMap::new(),
             hot: BTreeMap::new(),
+            hot_bytes,
             has_changed: false,
         })))
     }
@@ -278,6 +323,18 @@ impl<M> State<M> {
         self.waiting.insert(ticket, waiting);
     }
 
+    fn insert_hot(&mut self, rows: &[Row], at: Duration) {
+        if self.hot.len() >= HOT_ROWS_MAX {
+            self.hot.clear();
+        }
+        let hot = Arc::new(HotRows::new(rows, at, &self.hot_bytes));
+        for row in &hot.rows {
+            // `insert` would keep the previous copy of the key, which is no longer counted.
+            self.hot.remove(row);
+            self.hot.insert(row.clone(), Arc::clone(&hot));
+        }
+    }
+
     fn remove(&mut self, ticket: Ticket) -> Option<Waiting<M>> {
         let waiting = self.waiting.remove(&ticket)?;
         for row in waiting.call.written_rows() {
@@ -329,12 +386,7 @@ impl<M> Group<M> {
         if rows.is_empty() {
             return;
         }
-        let (hot, mut state) = (Arc::new(HotRows { rows, at }), lock(&self.lane.0));
-        if state.hot.len() >= HOT_ROWS_MAX {
-            state.hot.clear();
-        }
-        let entries = hot.rows.iter().map(|it| (it.clone(), Arc::clone(&hot)));
-        state.hot.extend(entries);
+        lock(&self.lane.0).insert_hot(&rows, at);
     }
 
     /// Takes the hot rows that were written together with a row of the first call, unless an earlier call waits for them.
@@ -431,5 +483,37 @@ impl<M> std::fmt::Debug for Group<M> {
         f.debug_struct("Group")
             .field("id", &self.id)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Passes on `count` pairs of hot rows in one lane, and returns the number of rows that the lane then remembers.
+    fn remembered(count: usize, key_bytes: usize) -> usize {
+        let queue = Queue::<()>::new(Rules::default());
+        let lanes = &mut *lock(&queue.0);
+        let lane = Lane::new(Arc::clone(&lanes.hot_bytes));
+        let state = Arc::clone(&lane.0);
+        lanes.by_quorums.insert(Quorums::new(), lane);
+        for pair in 0..count {
+            let rows = [2 * pair, 2 * pair + 1].map(|it| Row::numbered(it, key_bytes));
+            lock(&state).insert_hot(&rows, Duration::ZERO);
+            lock(&state).insert_hot(&rows[..1], Duration::ZERO);
+        }
+        // The second row of a pair keeps the first one allocated, although that row has a newer entry.
+        let counted = lanes.hot_bytes.load(Ordering::Relaxed);
+        assert_eq!(counted, 3 * count * (key_bytes + HOT_ROW_BYTES));
+        lanes.limit_hot_rows();
+        let rows = lock(&state).hot.len();
+        assert_eq!(lanes.hot_bytes.load(Ordering::Relaxed) == 0, rows == 0);
+        rows
+    }
+
+    #[test]
+    fn hot_rows_are_forgotten_when_their_keys_exceed_the_limit() {
+        assert_eq!(remembered(400, 256), 800);
+        assert_eq!(remembered(400, 4096), 0);
     }
 }

@@ -88,6 +88,7 @@ impl<'a, H: Host> Evaluator<'a, '_, H> {
         let (mut rivals, mut searches) = (Vec::new(), Vec::new());
         for (at, change) in (first_owner..).zip(changes.values()) {
             let owner = values[at].value.clone().and_then(Row::from_bytes);
+            let owner = owner.as_ref().map(Row::detached);
             writes[at] = self.owner_write(change, owner.as_ref(), &values[at]);
             let Some((taker, _)) = change.taker else {
                 continue;
