@@ -14,6 +14,13 @@ use crate::lock::lock;
 /// The most changed keys that are kept between tips. Beyond that, every new call gets a tip.
 const CHANGED_KEYS_MAX: usize = 1024;
 
+/// The bytes that are kept of each changed key, which bounds their memory. A call with a longer prefix may get a needless tip.
+const CHANGED_KEY_BYTES: usize = 256;
+
+fn truncated(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(CHANGED_KEY_BYTES)]
+}
+
 /// The state that a listener's calls share with the driver. Without any call, the driver defers nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Demand(Mutex<State>);
@@ -22,7 +29,7 @@ pub(crate) struct Demand(Mutex<State>);
 struct State {
     /// The number of calls, by the length of their prefix and by their prefix.
     calls: BTreeMap<usize, HashMap<Bytes, usize>>,
-    /// The changed keys that the driver's last tip may not cover.
+    /// The truncated changed keys that the driver's last tip may not cover.
     changed: Vec<Vec<u8>>,
     /// Whether a call follows a changed row. The driver takes this flag.
     is_urgent: bool,
@@ -62,7 +69,10 @@ impl Demand {
         *of_length.entry(prefix.clone()).or_default() += 1;
         let has_changes = prefix.is_empty()
             || state.changed.len() == CHANGED_KEYS_MAX
-            || state.changed.iter().any(|it| it.starts_with(&prefix));
+            || state
+                .changed
+                .iter()
+                .any(|it| it.starts_with(truncated(&prefix)));
         state.is_urgent |= has_changes;
         Interest {
             demand: self,
@@ -80,7 +90,7 @@ impl Demand {
     pub(super) fn note_change(&self, key: &[u8]) {
         let state = &mut *lock(&self.0);
         if state.changed.len() < CHANGED_KEYS_MAX {
-            state.changed.push(key.to_vec());
+            state.changed.push(truncated(key).to_vec());
         }
         let mut lengths = state.calls.range(..=key.len());
         state.is_urgent =
@@ -121,6 +131,15 @@ impl Drop for Interest<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn demand_truncates_a_long_changed_key_and_still_finds_it() {
+        let (demand, key) = (Demand::default(), Bytes::from(vec![7; 4096]));
+        demand.note_change(&key);
+        assert_eq!(lock(&demand.0).changed[0].len(), CHANGED_KEY_BYTES);
+        assert!(demand.follow(key).has_changes);
+        assert!(!demand.follow(Bytes::from(vec![8; 4096])).has_changes);
+    }
 
     #[test]
     fn demand_defers_only_the_writes_that_no_open_call_follows() {
