@@ -24,6 +24,7 @@ use crate::token::TokenSource;
 use crate::write_time::WriteClass;
 
 mod discovery;
+pub(crate) mod survey;
 
 use discovery::{DISCOVER_EVERY, Discovery, is_permanent};
 

@@ -3,28 +3,17 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use anyhow::{anyhow, ensure};
-use futures::future::join_all;
+use anyhow::bail;
+pub(crate) use hansa_client::FoundNode as Node;
 use hansa_client::admin::{KeyspaceInfo, Standing, StatusReply, TopologyReply};
-use hansa_client::{Admin, Builder, Error};
 
 use crate::connect::ConnectionOptions;
 
-/// A node that has responded.
-#[derive(Clone)]
-pub(crate) struct Node {
-    pub(crate) admin: Admin,
-    pub(crate) status: StatusReply,
-    url: String,
-}
-
-impl Node {
-    /// The number of regions that the node reaches, including its own.
-    pub(crate) fn reached_regions(&self) -> usize {
-        let peers = self.status.peers.iter().filter(|it| it.reachable);
-        let regions = peers.map(|it| &it.region).chain([&self.status.region]);
-        regions.collect::<BTreeSet<_>>().len()
-    }
+/// The number of regions that a node reaches, including its own.
+pub(crate) fn reached_regions(node: &Node) -> usize {
+    let peers = node.status.peers.iter().filter(|it| it.reachable);
+    let regions = peers.map(|it| &it.region).chain([&node.status.region]);
+    regions.collect::<BTreeSet<_>>().len()
 }
 
 /// A cluster as it was at one moment.
@@ -50,65 +39,39 @@ impl Nodes {
         known: &[Node],
     ) -> anyhow::Result<Nodes> {
         let (builder, endpoints) = (connection.builder()?, connection.urls());
-        let mut urls = endpoints.clone();
-        for node in known {
-            if !urls.contains(&node.url) {
-                urls.push(node.url.clone());
-            }
-        }
-        let (mut found, error) = greet_all(&builder, &urls, known).await;
-        let Some(first) = found.first() else {
-            let problem = match error.as_ref().map(|it| it.reason()) {
-                Some("ACCESS_DENIED" | "UNAUTHENTICATED") => {
+        let found = builder.find_nodes(&endpoints, known, None).await;
+        let mut found = found.map_err(|error| {
+            let problem = match error.reason() {
+                "ACCESS_DENIED" | "UNAUTHENTICATED" => {
                     "the user may not read the status of the nodes"
                 }
                 _ => "cannot reach any node",
             };
-            let error = error.map_or_else(|| anyhow!("no endpoint was given"), anyhow::Error::from);
-            return Err(error.context(problem));
-        };
-        let cluster_id = first.status.cluster_id.clone();
-        let mut near = Vec::new();
-        for node in found.iter().filter(|it| endpoints.contains(&it.url)) {
-            ensure!(
-                node.status.cluster_id == cluster_id,
-                "the endpoints belong to different clusters, `{cluster_id}` and `{}`: list the endpoints of one cluster only",
-                node.status.cluster_id
+            anyhow::Error::from(error).context(problem)
+        })?;
+        if let Some(other) = found.foreign.iter().find(|it| endpoints.contains(&it.url)) {
+            bail!(
+                "the endpoints belong to different clusters, `{}` and `{}`: list the endpoints of one cluster only",
+                found.cluster_id,
+                other.status.cluster_id
             );
-            near.push(node.status.region.clone());
         }
-        if let Some(region) = &connection.region {
-            near = vec![region.clone()];
-        }
-
-        let mut newest = first;
-        for node in found.iter().filter(|it| it.status.cluster_id == cluster_id) {
-            if node.status.configuration_version > newest.status.configuration_version {
-                newest = node;
+        let near: Vec<String> = match &connection.region {
+            Some(region) => vec![region.clone()],
+            None => {
+                let given = found.nodes.iter().filter(|it| endpoints.contains(&it.url));
+                given.map(|it| it.status.region.clone()).collect()
             }
-        }
-        let topology = newest.admin.topology().await?;
-        let mut others = Vec::new();
-        for node in topology.regions.iter().flat_map(|it| &it.nodes) {
-            let url = connection.url(&node.client_address);
-            if !urls.contains(&url) && found.iter().all(|it| it.status.node != node.name) {
-                others.push(url);
-            }
-        }
-        found.extend(greet_all(&builder, &others, &[]).await.0);
-
-        // Seen from here, an address in the topology may lead to another cluster.
+        };
+        let topology = found.add_others().await?;
+        let (cluster_id, mut found) = (found.cluster_id, found.nodes);
         let mut names = BTreeSet::new();
-        found.retain(|it| {
-            it.status.cluster_id == cluster_id
-                && !it.status.removed
-                && names.insert(it.status.node.clone())
-        });
+        found.retain(|it| !it.status.removed && names.insert(it.status.node.clone()));
         found.sort_by_key(|it| {
             (
                 it.status.standing() != Standing::Voting,
                 !it.status.strong_available,
-                Reverse(it.reached_regions()),
+                Reverse(reached_regions(it)),
                 !near.contains(&it.status.region),
             )
         });
@@ -142,43 +105,4 @@ impl Nodes {
             .filter(|it| is_usable(&it.status))
             .collect()
     }
-}
-
-/// Contacts all URLs at once. Returns the nodes that respond, in the same order, and the first error.
-async fn greet_all(
-    builder: &Builder,
-    urls: &[String],
-    known: &[Node],
-) -> (Vec<Node>, Option<Error>) {
-    let mut calls = Vec::new();
-    for url in urls {
-        calls.push(greet(builder, url, known.iter().find(|it| it.url == *url)));
-    }
-    let (mut found, mut failed) = (Vec::new(), None);
-    for outcome in join_all(calls).await {
-        match outcome {
-            Ok(node) => found.push(node),
-            Err(error) => failed = failed.or(Some(error)),
-        }
-    }
-    (found, failed)
-}
-
-async fn greet(builder: &Builder, url: &str, known: Option<&Node>) -> Result<Node, Error> {
-    if let Some(node) = known
-        && let Ok(status) = node.admin.status().await
-    {
-        return Ok(Node {
-            status,
-            ..node.clone()
-        });
-    }
-    // A new connection also picks up renewed certificates.
-    let admin = builder.connect_admin(url).await?;
-    let status = admin.status().await?;
-    Ok(Node {
-        admin,
-        status,
-        url: url.to_owned(),
-    })
 }

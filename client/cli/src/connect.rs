@@ -119,13 +119,15 @@ impl ConnectionOptions {
 
     /// Connects to a node's admin service.
     pub(crate) async fn admin(&self, url: &str) -> Result<Admin, Error> {
-        Admin::connect_as(
-            url,
-            self.credentials().as_ref(),
-            self.token.as_deref(),
-            self.patience.timeout,
-        )
-        .await
+        self.admin_builder().connect_admin(url).await
+    }
+
+    /// The credentials and the timeout for connections to admin services.
+    fn admin_builder(&self) -> Builder {
+        let timeout = self.patience.timeout;
+        let builder = Client::builder().connect_timeout(timeout).deadline(timeout);
+        let builder = self.credentials().into_iter().fold(builder, Builder::certs);
+        self.token.iter().fold(builder, Builder::token)
     }
 }
 

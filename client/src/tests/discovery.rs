@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::until;
-use crate::Client;
 use crate::admin::{NodeInfo, RegionInfo, TopologyMove, TopologyReply};
 use crate::fake::{Cluster, Fault};
+use crate::{Client, ErrorKind, FoundNode};
 
 fn set_topology(cluster: &Cluster, epoch: u64, members: &[usize], is_moving: bool) {
     let region = |index: &usize| {
@@ -72,4 +72,44 @@ async fn discovery_reacts_to_a_broken_stream() {
     cluster.nodes[0].fault(Fault::BreakBefore);
     served_by(&client).await;
     until(|| client.endpoints()[0].node.as_deref() == Some("b-1")).await;
+}
+
+fn names(nodes: &[FoundNode]) -> Vec<&str> {
+    nodes.iter().map(|it| it.status.node.as_str()).collect()
+}
+
+#[tokio::test]
+async fn find_nodes_lists_the_given_nodes_before_the_others_of_the_topology() {
+    let cluster = Cluster::start(&["a", "b", "c"]).unwrap();
+    set_topology(&cluster, 2, &[0, 1, 2], false);
+    let (builder, urls) = (
+        Client::builder(),
+        [2, 1, 2].map(|it| cluster.nodes[it].url()),
+    );
+    let mut found = builder.find_nodes(&urls, &[], None).await.unwrap();
+    assert_eq!(names(&found.nodes), ["c-1", "b-1"]);
+    assert_eq!(found.newest().unwrap().status.node, "c-1");
+    found.nodes[1].status.configuration_version = 1;
+    assert_eq!(found.newest().unwrap().status.node, "b-1");
+
+    assert_eq!(found.add_others().await.unwrap().epoch, 2);
+    assert_eq!(names(&found.nodes), ["c-1", "b-1", "a-1"]);
+    let again = builder.find_nodes(&[], &found.nodes, None).await.unwrap();
+    assert_eq!(names(&again.nodes), ["c-1", "b-1", "a-1"]);
+}
+
+#[tokio::test]
+async fn find_nodes_separates_other_clusters_and_fails_only_without_any_response() {
+    let cluster = Cluster::start(&["a"]).unwrap();
+    let (builder, urls) = (
+        Client::builder(),
+        ["not a URL".to_owned(), cluster.nodes[0].url()],
+    );
+    let found = builder.find_nodes(&urls, &[], Some("other")).await.unwrap();
+    assert!(found.newest().is_none());
+    assert_eq!(names(&found.foreign), ["a-1"]);
+
+    assert!(builder.find_nodes(&urls[..1], &[], None).await.is_err());
+    let error = builder.find_nodes(&[], &[], None).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid);
 }

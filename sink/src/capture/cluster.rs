@@ -25,7 +25,7 @@ use crate::archive::calendar::Reading;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::archive::indexes::SavedIndexes;
 use crate::connect::ConnectionOptions;
-use crate::nodes::{Node, Nodes};
+use crate::nodes::{Node, Nodes, reached_regions};
 
 /// The timeout for a page of changes. It exceeds the node's own deadline, so that the node can report why it is late.
 const LOG_TIMEOUT: Duration = Duration::from_secs(8);
@@ -215,7 +215,7 @@ impl Cluster for LiveCluster {
                 lead_ms,
             })
         });
-        let regions = nodes.responding.iter().map(Node::reached_regions).max();
+        let regions = nodes.responding.iter().map(reached_regions).max();
         let (mut voters, mut voting_peers) = (BTreeSet::new(), BTreeMap::new());
         for status in statuses() {
             if status.standing() == Standing::Voting {

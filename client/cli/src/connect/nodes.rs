@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply, TopologyReply};
-use hansa_client::{Admin, Error, ErrorKind};
+use hansa_client::admin::{KeyspaceInfo, RegionInfo, Standing, StatusReply};
+use hansa_client::{Admin, Error, ErrorKind, FoundNode};
 use hansa_node::settings::{Names, TopologySpec};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -28,7 +28,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// The responding nodes, starting with the endpoints from the command line.
 pub(crate) struct ReachableNodes {
-    found: Vec<RespondingNode>,
+    found: Vec<FoundNode>,
     /// The allowed regions of each keyspace that has a residency restriction.
     homes: BTreeMap<String, Vec<String>>,
 }
@@ -51,46 +51,42 @@ pub(crate) struct ClusterInfo {
     pub(crate) near: Vec<String>,
 }
 
-/// A node that answered.
-type RespondingNode = (Admin, StatusReply);
-
 impl ReachableNodes {
     /// Connects to the endpoints, and then to the other nodes in their topology.
     pub(crate) async fn find(
         reach: &ConnectionOptions,
     ) -> Result<(ReachableNodes, ClusterInfo), Failure> {
-        let urls = reach
+        let urls: Vec<String> = reach
             .endpoints
             .iter()
             .map(|text| reach.endpoint(text).1)
             .collect();
-        let (mut found, failed) = connect_all(reach, urls).await;
-        let Some((first, status)) = found.first() else {
-            return Err(failed.map_or_else(
-                || Failure::local("no endpoint was given; specify one with --endpoint"),
-                Into::into,
+        if urls.is_empty() {
+            return Err(Failure::local(
+                "no endpoint was given; specify one with --endpoint",
             ));
-        };
-        let id = status.cluster_id.clone();
-        let topology = first.topology().await?;
-        if let Some((_, other)) = found.iter().find(|(_, status)| status.cluster_id != id) {
+        }
+        let mut found = reach.admin_builder().find_nodes(&urls, &[], None).await?;
+        if let Some(other) = found.foreign.first() {
             return Err(Failure::local(format!(
-                "the endpoints belong to different clusters, `{id}` and `{}`; specify the \
+                "the endpoints belong to different clusters, `{}` and `{}`; specify the \
                  endpoints of one cluster only",
-                other.cluster_id
+                found.cluster_id, other.status.cluster_id
             )));
         }
-        let near = found.iter().map(|(_, it)| it.region.clone()).collect();
-        let others = others(reach, &topology, &found);
-        // Keep only the nodes of this cluster. From this machine, an address in the topology may lead to a node of another cluster.
-        let ours = |(_, status): &RespondingNode| status.cluster_id == id;
-        found.extend(connect_all(reach, others).await.0.into_iter().filter(ours));
+        let near = found
+            .nodes
+            .iter()
+            .map(|it| it.status.region.clone())
+            .collect();
+        let topology = found.add_others().await?;
+        let (id, mut found) = (found.cluster_id, found.nodes);
         let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
-        let silent = nodes.filter(|node| found.iter().all(|(_, it)| it.node != node.name));
+        let silent = nodes.filter(|node| found.iter().all(|it| it.status.node != node.name));
         let cluster = ClusterInfo {
             id,
             near,
-            statuses: found.iter().map(|(_, status)| status.clone()).collect(),
+            statuses: found.iter().map(|it| it.status.clone()).collect(),
             silent: silent.map(|node| node.name.clone()).collect(),
             described: described(&topology),
             regions: topology.regions,
@@ -101,7 +97,7 @@ impl ReachableNodes {
             let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
             behind || status.standing() != Standing::Voting
         };
-        found.sort_by_key(|(_, status)| lacks(status));
+        found.sort_by_key(|it| lacks(&it.status));
         let restricted = cluster.keyspaces.iter().filter(|it| it.restricted);
         let homes = restricted
             .map(|it| (it.name.clone(), it.regions.clone()))
@@ -110,21 +106,17 @@ impl ReachableNodes {
     }
 
     pub(crate) fn all(&self) -> Vec<&Admin> {
-        self.found.iter().map(|(admin, _)| admin).collect()
+        self.found.iter().map(|it| &it.admin).collect()
     }
 
     /// The nodes that are allowed to see a keyspace's rows.
     pub(crate) fn within(&self, keyspace: &str) -> Vec<&Admin> {
-        let may = |(_, status): &&RespondingNode| {
+        let may = |node: &&FoundNode| {
             self.homes
                 .get(keyspace)
-                .is_none_or(|it| it.contains(&status.region))
+                .is_none_or(|it| it.contains(&node.status.region))
         };
-        self.found
-            .iter()
-            .filter(may)
-            .map(|(admin, _)| admin)
-            .collect()
+        self.found.iter().filter(may).map(|it| &it.admin).collect()
     }
 
     /// Starts a request that fails over between the nodes that are allowed to see a keyspace's rows.
@@ -155,7 +147,9 @@ impl ReachableNodes {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let mut queries = JoinSet::new();
-        for (admin, status) in self.found.iter().filter(|(_, it)| is_meant(&it.region)) {
+        for FoundNode { admin, status, .. } in
+            self.found.iter().filter(|it| is_meant(&it.status.region))
+        {
             let (node, answer) = (status.node.clone(), query(admin.clone()));
             queries.spawn(async { (node, answer.await) });
         }
@@ -234,46 +228,6 @@ impl ClusterInfo {
         let incarnation = |status: &StatusReply| (status.node.clone(), status.incarnation);
         statuses.map(incarnation).collect()
     }
-}
-
-/// Connects to all URLs concurrently. Returns the responding nodes in order, and the first error.
-async fn connect_all(
-    reach: &ConnectionOptions,
-    urls: Vec<String>,
-) -> (Vec<RespondingNode>, Option<Error>) {
-    let mut queries = JoinSet::new();
-    for (at, url) in urls.into_iter().enumerate() {
-        let reach = reach.clone();
-        queries.spawn(async move {
-            let greeted = match reach.admin(&url).await {
-                Ok(admin) => admin.status().await.map(|status| (admin, status)),
-                Err(error) => Err(error),
-            };
-            (at, greeted)
-        });
-    }
-    let mut answers = queries.join_all().await;
-    answers.sort_by_key(|(at, _)| *at);
-    let (mut found, mut failed) = (Vec::new(), None);
-    for (_, answer) in answers {
-        match answer {
-            Ok(node) => found.push(node),
-            Err(error) => failed = failed.or(Some(error)),
-        }
-    }
-    (found, failed)
-}
-
-/// The addresses of the topology's nodes that have not responded yet.
-fn others(
-    reach: &ConnectionOptions,
-    topology: &TopologyReply,
-    found: &[RespondingNode],
-) -> Vec<String> {
-    let nodes = topology.regions.iter().flat_map(|region| &region.nodes);
-    let new = nodes.filter(|node| found.iter().all(|(_, status)| status.node != node.name));
-    new.map(|node| reach.endpoint(&node.client_address).1)
-        .collect()
 }
 
 /// A request that is tried on one node after another until it succeeds.

@@ -6,10 +6,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use futures_util::future::{join_all, try_join_all};
-use hansa_client::admin::{KeyspaceInfo, NodeInfo, Standing, StatusReply, TopologyReply};
-use hansa_client::{Admin, Client, split_endpoint};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::try_join_all;
+use hansa_client::admin::{KeyspaceInfo, NodeInfo, Standing, TopologyReply};
+use hansa_client::{Builder, Client, FoundNode, split_endpoint};
 use hansa_consistency::clock::Hlc;
 use hansa_jepsen_check::history::History;
 use tokio::sync::watch;
@@ -57,9 +57,6 @@ pub(super) struct View {
     /// The earliest and the latest time of the working nodes, in Unix milliseconds.
     clocks_ms: Option<(u64, u64)>,
 }
-
-/// A node that has responded at a URL.
-type Contact = (String, Admin, StatusReply);
 
 /// Publishes a new view regularly.
 pub(super) async fn follow(
@@ -115,57 +112,48 @@ impl View {
         let mut urls: BTreeSet<String> =
             seeds.chain(known.iter().map(|it| it.url.clone())).collect();
         urls.extend(previous.iter().flat_map(|it| it.foreign.iter().cloned()));
-        let (contacts, errors): (Vec<_>, Vec<_>) =
-            join_all(urls.into_iter().map(|it| options.contact(it)))
-                .await
-                .into_iter()
-                .partition(Result::is_ok);
-        let contacts: Vec<Contact> = contacts.into_iter().flatten().collect();
-        let Some(first) = contacts.first() else {
-            let error = errors
-                .into_iter()
-                .find_map(Result::err)
-                .unwrap_or_else(|| anyhow!("--endpoint is empty"));
-            return Err(error.context("cannot read the status of any node; check --endpoint, --certs, and --token-file or --user"));
-        };
-        let cluster_id = previous
-            .map_or(&first.2.cluster_id, |it| &it.cluster_id)
-            .clone();
-        let (ours, foreign): (Vec<_>, Vec<_>) = contacts
-            .into_iter()
-            .partition(|it| it.2.cluster_id == cluster_id);
-        let working = ours.iter().filter(|it| {
-            it.2.standing() == Standing::Voting && it.2.disk_trouble.is_empty() && !it.2.removed
+        let urls = Vec::from_iter(urls);
+        let cluster_id = previous.map(|it| it.cluster_id.as_str());
+        let builder = options
+            .builder()
+            .connect_timeout(CALL_WITHIN)
+            .deadline(CALL_WITHIN);
+        let found = builder.find_nodes(&urls, &[], cluster_id).await.context(
+            "cannot read the status of any node; check --endpoint, --certs, and --token-file or --user",
+        )?;
+        let working = found.nodes.iter().map(|it| &it.status).filter(|it| {
+            it.standing() == Standing::Voting && it.disk_trouble.is_empty() && !it.removed
         });
-        let clocks = working.map(|it| Hlc(it.2.server_hlc).ms());
+        let clocks: Vec<u64> = working.map(|it| Hlc(it.server_hlc).ms()).collect();
         let mut view = View {
             taken,
             nodes: Vec::new(),
             problem: None,
             voting_regions: Vec::new(),
             is_rebalancing: false,
-            cluster_id,
-            foreign: foreign.into_iter().map(|it| it.0).collect(),
+            cluster_id: found.cluster_id.clone(),
+            foreign: found.foreign.iter().map(|it| it.url.clone()).collect(),
             epoch: 0,
-            incarnations: ours
+            incarnations: found
+                .nodes
                 .iter()
-                .map(|it| (it.2.node.clone(), it.2.incarnation))
+                .map(|it| (it.status.node.clone(), it.status.incarnation))
                 .collect(),
             ttl: Duration::ZERO,
-            clocks_ms: clocks.clone().min().zip(clocks.max()),
+            clocks_ms: clocks
+                .iter()
+                .copied()
+                .min()
+                .zip(clocks.iter().copied().max()),
         };
-        let Some((_, newest, _)) = ours.iter().max_by_key(|it| {
-            (
-                it.2.configuration_version,
-                it.2.standing() == Standing::Voting,
-            )
-        }) else {
+        let Some(newest) = found.newest() else {
             view.problem = Some(
                 "all responding nodes belong to another cluster; restart the self-check".to_owned(),
             );
             return Ok(view);
         };
         let topology = newest
+            .admin
             .topology()
             .await
             .context("cannot read the topology")?;
@@ -183,7 +171,7 @@ impl View {
             region
                 .nodes
                 .iter()
-                .map(|it| (&region.name, &it.name, options.url_of(it, &ours)))
+                .map(|it| (&region.name, &it.name, options.url_of(it, &found.nodes)))
         });
         let nodes = nodes.map(async |(region, name, url)| {
             match known
@@ -323,52 +311,37 @@ impl Options {
     }
 
     /// A node's address in the topology, unless the node has responded only at another URL.
-    fn url_of(&self, node: &NodeInfo, contacts: &[Contact]) -> String {
+    fn url_of(&self, node: &NodeInfo, contacts: &[FoundNode]) -> String {
         let listed = self.url(&node.client_address);
         let urls = contacts
             .iter()
-            .filter(|it| it.2.node == node.name)
-            .map(|it| &it.0);
+            .filter(|it| it.status.node == node.name)
+            .map(|it| &it.url);
         urls.max_by_key(|it| **it == listed)
             .cloned()
             .unwrap_or(listed)
     }
 
-    async fn contact(&self, url: String) -> Result<Contact> {
-        let token = match &self.token {
-            Some(Token::File(path)) => Some(
-                std::fs::read_to_string(path)
-                    .with_context(|| format!("cannot read {}", path.display()))?,
-            ),
-            Some(Token::Text(text)) => Some(text.clone()),
-            None => None,
-        };
-        let admin = Admin::connect_as(
-            &url,
-            self.certs.as_ref(),
-            token.as_deref().map(str::trim),
-            CALL_WITHIN,
-        )
-        .await?;
-        let status = admin.status().await?;
-        Ok((url, admin, status))
-    }
-
-    async fn connect(&self, region: &str, name: &str, url: String) -> Result<Node> {
-        let builder = Client::builder()
-            .region(region)
-            .stay_in_region()
-            .endpoint(region, &url);
+    /// A builder with the credentials.
+    fn builder(&self) -> Builder {
         let builder = self
             .certs
             .iter()
             .cloned()
-            .fold(builder, hansa_client::Builder::certs);
-        let builder = match &self.token {
+            .fold(Client::builder(), Builder::certs);
+        match &self.token {
             Some(Token::File(path)) => builder.token_file(path),
             Some(Token::Text(text)) => builder.token(text),
             None => builder,
-        };
+        }
+    }
+
+    async fn connect(&self, region: &str, name: &str, url: String) -> Result<Node> {
+        let builder = self
+            .builder()
+            .region(region)
+            .stay_in_region()
+            .endpoint(region, &url);
         Ok(Node {
             name: name.to_owned(),
             region: region.to_owned(),
