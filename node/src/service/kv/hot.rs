@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use hansa_backup::tables::CATALOG;
 use hansa_consistency::key::RowParts;
 use hansa_consistency::unstable::Command;
 use hansa_proto::v1;
@@ -97,7 +98,7 @@ impl HotKeys {
     }
 
     /// The hot keys of the last window, hottest first. A key must have more than the weight of one sample, because any key can be
-    /// sampled once.
+    /// sampled once. The catalog of DynamoDB tables is omitted, because the nodes themselves poll its rows.
     pub(in crate::service) fn hottest(&self, names: &Names, now: Instant) -> Vec<v1::HotKey> {
         let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
         windows.turn(now);
@@ -123,6 +124,7 @@ impl HotKeys {
         };
         hot.into_iter()
             .filter_map(shown)
+            .filter(|it| it.keyspace != CATALOG)
             .take(HOT_KEYS_SHOWN)
             .collect()
     }
@@ -189,6 +191,27 @@ mod tests {
             "{found:?}"
         );
         assert_eq!(after(3), []);
+    }
+
+    #[test]
+    fn catalog_rows_are_omitted_and_leave_their_places_to_other_keys() {
+        let text = format!(
+            "{TOPOLOGY_EXAMPLE}\n[[keyspaces]]\nname = \"{CATALOG}\"\ntype = \"register\"\n"
+        );
+        let topology = TopologySettings::from_text("t".as_ref(), &text).unwrap();
+        let names = Names::new(&topology).unwrap();
+        let began = Instant::now();
+        let hot = HotKeys::new(began);
+        for (keyspace, samples) in [(CATALOG, 100), ("profiles", 2)] {
+            let (id, ..) = names.keyspace(keyspace).unwrap();
+            for key in 0..HOT_KEYS_SHOWN {
+                let row = Row::new(id, 1, key.to_string().as_bytes(), b"", None).unwrap();
+                hot.count(id.0, row.parts().unwrap(), samples * HOT_KEYS_SAMPLE, began);
+            }
+        }
+        let found = hot.hottest(&names, began + HOT_KEYS_WINDOW);
+        let keyspaces: Vec<&str> = found.iter().map(|it| it.keyspace.as_str()).collect();
+        assert_eq!(keyspaces, ["profiles"; HOT_KEYS_SHOWN]);
     }
 
     #[test]
