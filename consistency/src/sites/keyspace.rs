@@ -50,9 +50,12 @@ fn merge_chain(merged: &mut [EarlierRestore], name: &str, part: &[EarlierRestore
 }
 
 /// The reason why a site does not use a keyspace that has replaced the one it knows.
+///
+/// The hub cannot see that a restore ran without being recorded, and `hansa site resume` would then lose uploads.
 pub fn awaiting_restore(keyspace: &str) -> String {
     format!(
-        "the hub's keyspace `{keyspace}` was replaced and has not been restored, so sites keep their rows and their unsent writes; \
+        "no restore is recorded. If a restore command has already run, start all nodes of the hub and run that command again. \
+         Otherwise, the hub's keyspace `{keyspace}` was replaced and has not been restored, so sites keep their rows and their unsent writes; \
          restore it, or run `hansa site resume {keyspace}` at the hub to continue without a restore"
     )
 }

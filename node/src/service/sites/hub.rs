@@ -30,7 +30,7 @@ use self::findings::Reported;
 pub(in crate::service) use self::findings::SiteFindings;
 use self::record::{RecordRegister, status_of};
 use super::ROWS_AT_ONCE;
-use super::messages::{Convert as _, with_repeat_advice};
+use super::messages::Convert as _;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
@@ -110,7 +110,7 @@ impl Edge {
         match described {
             _ if !link.problem.is_empty() => Err(Failure::invalid("keyspace", link.problem)),
             Some(it) if is_unrestored_for(&it, known) => {
-                let message = with_repeat_advice(&awaiting_restore(keyspace));
+                let message = awaiting_restore(keyspace);
                 Err(Failure::invalid("keyspace", message))
             }
             described => Ok(described),

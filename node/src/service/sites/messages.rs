@@ -176,16 +176,6 @@ pub(super) fn description(hub: &v1::DescribeSiteReply, keyspace: &str) -> Descri
     }
 }
 
-#[doc(hidden)]
-/// Adds advice to the reason why a site waits for a restore. The hub cannot see that a restore ran without being recorded, and
-/// `hansa site resume` would then lose uploads.
-pub(super) fn with_repeat_advice(reason: &str) -> String {
-    format!(
-        "no restore is recorded. If a restore command has already run, start all nodes of the hub and run that command again. \
-         Otherwise, {reason}"
-    )
-}
-
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Failure {
         match fault {
@@ -195,7 +185,7 @@ impl From<Fault> for Failure {
             Fault::ClockAhead(message) => {
                 Failure::rejected(Reason::ClockOutOfBounds, message).at("page")
             }
-            Fault::Waiting(message) => Failure::invalid("keyspace", with_repeat_advice(&message)),
+            Fault::Waiting(message) => Failure::invalid("keyspace", message),
             Fault::Internal(message) => Failure::internal(message),
         }
     }

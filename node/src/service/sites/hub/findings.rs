@@ -16,7 +16,6 @@ use crate::lock::lock;
 use crate::residency::permits;
 use crate::service::Edge;
 use crate::service::sites::ROWS_AT_ONCE;
-use crate::service::sites::messages::with_repeat_advice;
 use crate::settings::Names;
 use crate::wire;
 
@@ -116,9 +115,7 @@ impl Edge {
         let reported = lock(&self.sites.reported);
         for ((keyspace, known), sites) in &reported.users {
             let problem = match self.hub_keyspace(keyspace) {
-                Ok(Some(it)) if is_unrestored_for(&it, *known) => {
-                    with_repeat_advice(&awaiting_restore(keyspace))
-                }
+                Ok(Some(it)) if is_unrestored_for(&it, *known) => awaiting_restore(keyspace),
                 Ok(_) => continue,
                 Err(problem) => problem,
             };

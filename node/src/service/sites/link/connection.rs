@@ -26,7 +26,6 @@ use crate::driver::now;
 use crate::failure::Failure;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::lock::lock;
-use crate::service::sites::messages::with_repeat_advice;
 use crate::settings::HubSettings;
 
 /// The time limit for connecting.
@@ -115,7 +114,7 @@ impl From<Failure> for LinkError {
 impl From<Fault> for LinkError {
     fn from(fault: Fault) -> LinkError {
         match fault {
-            Fault::Waiting(why) => LinkError::Waiting(with_repeat_advice(&why)),
+            Fault::Waiting(why) => LinkError::Waiting(why),
             other => Failure::from(other).into(),
         }
     }
