@@ -61,6 +61,26 @@ struct File {
     backup: Vec<BackupTable>,
 }
 
+/// Builds the source of a backup, and logs its warning. It has no keyspace, because a backup selects its keyspaces itself.
+fn backup_source(name: &str, settings: &Backup) -> Source {
+    let source = Source {
+        name: name.to_owned(),
+        keyspace: String::new(),
+        key_prefix: String::new(),
+        writers_only: false,
+        health: Health::new(name),
+        pseudonyms: None,
+        fields: Fields::default(),
+        accepted_restores: Vec::new(),
+    };
+    if let Some(text) = warning(settings) {
+        source.health.log(&text);
+    }
+    // The alert on the backup's age must also fire if the backup never starts.
+    source.health.set_backup(BackupGauges::default());
+    source
+}
+
 impl Config {
     pub(crate) fn read(path: &Path) -> anyhow::Result<Config> {
         let text = read_text(path)?;
@@ -102,22 +122,7 @@ impl Config {
             let settings = backup
                 .settings()
                 .with_context(|| format!("backup {name}"))?;
-            // A backup selects its keyspaces itself.
-            let source = Source {
-                name: name.clone(),
-                keyspace: String::new(),
-                key_prefix: String::new(),
-                writers_only: false,
-                health: Health::new(name),
-                pseudonyms: None,
-                fields: Fields::default(),
-                accepted_restores: Vec::new(),
-            };
-            if let Some(text) = warning(&settings) {
-                source.health.log(&text);
-            }
-            // The alert on the backup's age must also fire if the backup never starts.
-            source.health.set_backup(BackupGauges::default());
+            let source = backup_source(name, &settings);
             sinks.push((source, SinkKind::Backup(settings)));
         }
         let metrics_listen = file.metrics_listen.map(|it| {

@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hansa_client::{Bytes, Call, Change, ChangeKind, Client, Consistency, Cursor, Start, Value};
+use hansa_client::{
+    Bytes, Call, Change, ChangeKind, ChangePage, Client, Consistency, Cursor, Start, Value,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 
@@ -95,32 +97,14 @@ pub(crate) async fn run(
     let mut restores = Restores::new(connection, source)?;
     restores.finished().await;
     let mut has_skipped_restore = false;
-    let row = insist(source, || {
-        client
-            .get(&rule.alerts, &*source.name)
-            .level(Consistency::Eventual)
-    })
-    .await?;
-    let mut saved = row.bytes().cloned();
+    let mut saved = read_position(client, source, rule).await?;
     let mut last = saved.clone().map(|value| Restart {
         value,
         time_ms: None,
     });
-    let (start, mut open) = match &last {
-        None => (Start::Now, None),
-        Some(restart) => {
-            let (cursor, window) = restart.load().with_context(|| {
-                format!(
-                    "the row {:?} in keyspace {:?} is not a saved position: delete the row",
-                    source.name, rule.alerts
-                )
-            })?;
-            (Start::Cursor(cursor), window)
-        }
-    };
+    let (start, mut open) = resume(last.as_ref(), source, rule)?;
     let mut follower = source.follow(client, start);
     let mut probe = HistoryProbe::default();
-    let length_ms = rule.window.as_millis() as i64;
     let mut fallbacks = fallback_ages(rule.window);
     loop {
         let page = match follower.next().await {
@@ -139,14 +123,7 @@ pub(crate) async fn run(
             // The missing writes cannot be counted any more. Stopping would lose all later alerts too.
             Err(error) if is_too_old(&error) => {
                 let age = fallbacks.next().ok_or(error)?;
-                let start = match cluster_time(client, source).await {
-                    Some(now) if !age.is_zero() => Start::Time(now - age),
-                    _ => Start::Now,
-                };
-                source.health.warn(
-                    "the saved position is older than the cluster's change history; resuming \
-                     within the history, so alerts for the writes in between are missing",
-                );
+                let start = start_within_history(client, source, age).await;
                 follower = source.follow(client, start);
                 continue;
             }
@@ -159,22 +136,7 @@ pub(crate) async fn run(
         };
         // A stream that starts now begins with an empty page.
         let before = last.replace(after.clone()).unwrap_or_else(|| after.clone());
-        for change in &page.changes {
-            let Some(subject) = rule.subject(change) else {
-                continue;
-            };
-            let from_ms = milliseconds(change.written_at) / length_ms * length_ms;
-            open.take_if(|it| it.from_ms < from_ms);
-            let window = open.get_or_insert_with(|| Window {
-                from_ms,
-                counts: HashMap::new(),
-                opened_at: Instant::now(),
-                restart: before.clone(),
-            });
-            if window.count(subject.clone())? - 1 == rule.above {
-                alert(client, source, rule, &subject, window.from_ms).await?;
-            }
-        }
+        count_page(client, source, rule, &page, &before, &mut open).await?;
         source.health.delivered(page.changes.len());
         let is_over = |window: &Window| {
             is_caught_up(&page) && window.opened_at.elapsed() > rule.window + STABLE_LAG
@@ -184,14 +146,7 @@ pub(crate) async fn run(
             Some(window) => {
                 let saved_ms = window.restart.time_ms;
                 if probe.is_running_out(client, source, saved_ms).await {
-                    match window.with_counts(&page.cursor)? {
-                        Some(value) => window.restart = Restart { value, ..after },
-                        None => source.health.warn(
-                            "the window is longer than the cluster's change history and has too \
-                             many subjects to save, so a restart may miss alerts: shorten \
-                             `window`, or raise `history_bytes`",
-                        ),
-                    }
+                    window.advance_restart(source, &page.cursor, after.time_ms)?;
                 }
                 window.restart.value.clone()
             }
@@ -206,6 +161,81 @@ pub(crate) async fn run(
             saved = Some(value);
         }
     }
+}
+
+/// Reads the value of the sink's row.
+async fn read_position(
+    client: &Client,
+    source: &Source,
+    rule: &AlertRule,
+) -> anyhow::Result<Option<Bytes>> {
+    let row = insist(source, || {
+        client
+            .get(&rule.alerts, &*source.name)
+            .level(Consistency::Eventual)
+    })
+    .await?;
+    Ok(row.bytes().cloned())
+}
+
+/// Returns the start of the stream, and the window if its counts were saved.
+fn resume(
+    saved: Option<&Restart>,
+    source: &Source,
+    rule: &AlertRule,
+) -> anyhow::Result<(Start, Option<Window>)> {
+    let Some(restart) = saved else {
+        return Ok((Start::Now, None));
+    };
+    let (cursor, window) = restart.load().with_context(|| {
+        format!(
+            "the row {:?} in keyspace {:?} is not a saved position: delete the row",
+            source.name, rule.alerts
+        )
+    })?;
+    Ok((Start::Cursor(cursor), window))
+}
+
+/// Returns a start of this age in place of a cursor that has left the history, and warns about the gap.
+async fn start_within_history(client: &Client, source: &Source, age: Duration) -> Start {
+    let start = match cluster_time(client, source).await {
+        Some(now) if !age.is_zero() => Start::Time(now - age),
+        _ => Start::Now,
+    };
+    source.health.warn(
+        "the saved position is older than the cluster's change history; resuming \
+         within the history, so alerts for the writes in between are missing",
+    );
+    start
+}
+
+/// Counts the changes of a page, and raises their alerts. `before` is the position in front of the page.
+async fn count_page(
+    client: &Client,
+    source: &Source,
+    rule: &AlertRule,
+    page: &ChangePage,
+    before: &Restart,
+    open: &mut Option<Window>,
+) -> anyhow::Result<()> {
+    let length_ms = rule.window.as_millis() as i64;
+    for change in &page.changes {
+        let Some(subject) = rule.subject(change) else {
+            continue;
+        };
+        let from_ms = milliseconds(change.written_at) / length_ms * length_ms;
+        open.take_if(|it| it.from_ms < from_ms);
+        let window = open.get_or_insert_with(|| Window {
+            from_ms,
+            counts: HashMap::new(),
+            opened_at: Instant::now(),
+            restart: before.clone(),
+        });
+        if window.count(subject.clone())? - 1 == rule.above {
+            alert(client, source, rule, &subject, window.from_ms).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The ages of the positions to try when a cursor has left the history: one window, half a window and so on, and then zero.
@@ -255,6 +285,24 @@ impl Window {
             counts,
         };
         Ok(Some(serde_json::to_vec(&saved)?.into()))
+    }
+
+    /// Lets a restart resume at this cursor with the current counts, or warns if they are too large to save.
+    fn advance_restart(
+        &mut self,
+        source: &Source,
+        cursor: &Cursor,
+        time_ms: Option<i64>,
+    ) -> anyhow::Result<()> {
+        match self.with_counts(cursor)? {
+            Some(value) => self.restart = Restart { value, time_ms },
+            None => source.health.warn(
+                "the window is longer than the cluster's change history and has too \
+                 many subjects to save, so a restart may miss alerts: shorten \
+                 `window`, or raise `history_bytes`",
+            ),
+        }
+        Ok(())
     }
 
     fn count(&mut self, subject: Bytes) -> anyhow::Result<u64> {

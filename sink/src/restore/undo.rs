@@ -435,6 +435,34 @@ fn may_hold(name: &str, prefix: &str, nodes: &Nodes) -> bool {
     part.starts_with(prefix) || prefix.starts_with(part)
 }
 
+/// Returns the keyspace and those of its parts that the undo covers, and warns about the parts that it leaves out.
+fn select_keyspaces(
+    options: &UndoOptions,
+    archive: &Archive,
+    nodes: &Nodes,
+) -> anyhow::Result<Vec<String>> {
+    let source = &options.source;
+    let prefix = options.key_prefix.as_deref().unwrap_or_default();
+    let mut names = source.selected(archive)?;
+    if options.key_prefix.as_deref() == Some("") {
+        note!(
+            "warning: --key-prefix is empty, so the undo covers the whole keyspace `{}`",
+            source.keyspace
+        );
+    }
+    for part in &nodes.topology.keyspaces {
+        let is_left_out = part.part_of == source.keyspace && !names.contains(&part.name);
+        if is_left_out && may_hold(&part.name, prefix, nodes) {
+            note!(
+                "warning: the changes to part `{}` are not undone",
+                part.name
+            );
+        }
+    }
+    names.retain(|it| *it == source.keyspace || may_hold(it, prefix, nodes));
+    Ok(names)
+}
+
 /// Prints the plan, and returns it with the rows to write and the nodes.
 async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, Spool)>, Nodes)> {
     let (source, backup, now) = (&options.source, &options.source.backup, now_ms());
@@ -448,24 +476,7 @@ async fn make_plan(options: &UndoOptions) -> anyhow::Result<(Plan, Vec<(Window, 
         archive.catalog().cluster_id,
         nodes.cluster_id
     );
-    let prefix = options.key_prefix.as_deref().unwrap_or_default();
-    let mut names = source.selected(&archive)?;
-    if options.key_prefix.as_deref() == Some("") {
-        note!(
-            "warning: --key-prefix is empty, so the undo covers the whole keyspace `{}`",
-            source.keyspace
-        );
-    }
-    for part in &nodes.topology.keyspaces {
-        let is_left_out = part.part_of == source.keyspace && !names.contains(&part.name);
-        if is_left_out && may_hold(&part.name, prefix, &nodes) {
-            note!(
-                "warning: the changes to part `{}` are not undone",
-                part.name
-            );
-        }
-    }
-    names.retain(|it| *it == source.keyspace || may_hold(it, prefix, &nodes));
+    let names = select_keyspaces(options, &archive, &nodes)?;
     let reached = backup.reach(&mut archive, &names, &options.to, now, false);
     let to_ms = reached.await?;
     let catalog = archive.catalog();
