@@ -121,75 +121,66 @@ impl Joiner {
 
     /// Builds the text of a topology file that includes this node.
     fn file_of(&self, reply: &TopologyReply) -> Result<String, Failure> {
+        let wrong = |why: String| Failure::local(format!("--join: {why}"));
+        if let Some(why) = self.conflict_with(reply) {
+            return Err(wrong(why));
+        }
+        let node = &self.node;
+        let values = [
+            ("region", &self.region),
+            ("peer_address", &node.peer_address),
+            ("client_address", &node.client_address),
+            ("zone", &node.zone),
+        ];
+        let given = values.into_iter().filter(|(_, value)| !value.is_empty());
+        let values: Vec<String> = given
+            .map(|(field, value)| format!("nodes.{}.{field}={value}", node.name))
+            .collect();
+        let file = described(reply)
+            .with_values(&values)
+            .and_then(|it| it.to_text());
+        file.map_err(|error| {
+            let problems: Vec<_> = error.problems.iter().map(|it| it.what.clone()).collect();
+            wrong(problems.join("; "))
+        })
+    }
+
+    /// Returns the reason why this node cannot join a topology.
+    fn conflict_with(&self, reply: &TopologyReply) -> Option<String> {
         let NodeInfo {
             name,
             peer_address,
             client_address,
             zone,
         } = &self.node;
-        let wrong = |why: String| Failure::local(format!("--join: {why}"));
         let nodes = reply.regions.iter().flat_map(|it| &it.nodes);
         if is_local(peer_address) && !nodes.map(|it| &it.peer_address).any(|it| is_local(it)) {
-            let why = format!(
+            return Some(format!(
                 "other machines cannot connect to the loopback address {peer_address}; set \
                  --listen and --peer-listen to addresses that they can reach"
-            );
-            return Err(wrong(why));
+            ));
         }
-        let values = match (self.listed_in(reply), reply.configuration_version) {
-            (Some(_), 0) => {
-                let why = format!(
-                    "the cluster is still configured by topology files, which already list \
-                     `{name}`; start this node with that topology file instead of a join URL"
-                );
-                return Err(wrong(why));
-            }
-            (Some((_, listed)), _) if !zone.is_empty() && listed.zone != *zone => {
-                return Err(wrong(format!(
-                    "the topology already lists `{name}`, but not in zone {zone}; omit --zone, or \
-                     change the node's zone with `hansa topology apply`"
-                )));
-            }
-            (Some(it), _)
-                if (it.0, &it.1.peer_address, &it.1.client_address)
-                    != (&self.region, peer_address, client_address) =>
-            {
-                let (
-                    region,
-                    NodeInfo {
-                        peer_address,
-                        client_address,
-                        ..
-                    },
-                ) = it;
-                return Err(wrong(format!(
-                    "the topology already lists `{name}` in region {region} with the addresses \
-                     {peer_address} and {client_address}; use that region and those addresses, or \
-                     choose a different node name"
-                )));
-            }
-            _ => [
-                ("region", &self.region),
-                ("peer_address", peer_address),
-                ("client_address", client_address),
-                ("zone", zone),
-            ],
-        };
-        let given = values.into_iter().filter(|(_, value)| !value.is_empty());
-        let values: Vec<String> = given
-            .map(|(field, value)| format!("nodes.{name}.{field}={value}"))
-            .collect();
-        let file = described(reply)
-            .with_values(&values)
-            .and_then(|it| it.to_text());
-        file.map_err(|error| {
-            wrong(
-                error
-                    .problems
-                    .iter()
-                    .map(|it| it.what.clone())
-                    .collect::<Vec<_>>()
-                    .join("; "),
+        let (region, listed) = self.listed_in(reply)?;
+        if reply.configuration_version == 0 {
+            return Some(format!(
+                "the cluster is still configured by topology files, which already list \
+                 `{name}`; start this node with that topology file instead of a join URL"
+            ));
+        }
+        if !zone.is_empty() && listed.zone != *zone {
+            return Some(format!(
+                "the topology already lists `{name}`, but not in zone {zone}; omit --zone, or \
+                 change the node's zone with `hansa topology apply`"
+            ));
+        }
+        let is_elsewhere = (region, &listed.peer_address, &listed.client_address)
+            != (&self.region, peer_address, client_address);
+        is_elsewhere.then(|| {
+            format!(
+                "the topology already lists `{name}` in region {region} with the addresses \
+                 {} and {}; use that region and those addresses, or \
+                 choose a different node name",
+                listed.peer_address, listed.client_address
             )
         })
     }

@@ -62,60 +62,80 @@ fn print(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
         Style::Jsonl => answers
             .iter()
             .try_for_each(|answer| output.json(&node_json(answer, &membership))),
-        Style::Table | Style::Plain => {
-            let mut head = vec![
-                "endpoint", "node", "region", "standing", "serves", "up", "open",
-            ];
-            let mut nodes: Vec<_> = answers.iter().map(|it| node_row(it, &membership)).collect();
-            if answers.iter().any(|it| zone(it).is_some()) {
-                head.push("zone");
-                for (row, answer) in nodes.iter_mut().zip(answers) {
-                    row.push(zone(answer).unwrap_or("-").to_owned());
-                }
-            }
-            if answers.iter().any(|it| time_lead(it).is_some()) {
-                head.push("cluster time");
-                for (row, answer) in nodes.iter_mut().zip(answers) {
-                    row.push(time_lead(answer).unwrap_or_else(|| "-".to_owned()));
-                }
-            }
-            output.report(&head, &nodes)?;
-            if output.style == Style::Table {
-                output.value(b"\n")?;
-                let head = [
-                    "from",
-                    "to",
-                    "state",
-                    "rtt ms",
-                    "staleness ms",
-                    "shards behind",
-                    "votes",
-                ];
-                let peers: Vec<_> = answers
-                    .iter()
-                    .flat_map(|it| peer_rows(it, &membership))
-                    .collect();
-                output.report(&head, &peers)?;
-                let health = cluster_health(answers, Duration::MAX);
-                if health.regions > 0 {
-                    output.value(format!("\n{}\n", health.can_lose()).as_bytes())?;
-                }
-                for reply in answers
-                    .iter()
-                    .filter_map(|(_, answer)| answer.as_ref().ok())
-                {
-                    if !reply.awaiting.is_empty() {
-                        let (node, why) = (&reply.node, &reply.awaiting);
-                        output.value(format!("\n{node} is not voting: {why}\n").as_bytes())?;
-                    }
-                    for lost in &reply.lost_keyspaces {
-                        output.value(format!("\n{}\n", lost.message).as_bytes())?;
-                    }
-                }
-            }
-            Ok(())
+        Style::Plain => print_nodes(output, answers, &membership),
+        Style::Table => {
+            print_nodes(output, answers, &membership)?;
+            print_peers(output, answers, &membership)?;
+            print_summary(output, answers)
         }
     }
+}
+
+fn print_nodes(
+    output: Output,
+    answers: &[StatusAnswer],
+    membership: &Membership<'_>,
+) -> Result<(), Failure> {
+    let mut head = vec![
+        "endpoint", "node", "region", "standing", "serves", "up", "open",
+    ];
+    let mut nodes: Vec<_> = answers.iter().map(|it| node_row(it, membership)).collect();
+    if answers.iter().any(|it| zone(it).is_some()) {
+        head.push("zone");
+        for (row, answer) in nodes.iter_mut().zip(answers) {
+            row.push(zone(answer).unwrap_or("-").to_owned());
+        }
+    }
+    if answers.iter().any(|it| time_lead(it).is_some()) {
+        head.push("cluster time");
+        for (row, answer) in nodes.iter_mut().zip(answers) {
+            row.push(time_lead(answer).unwrap_or_else(|| "-".to_owned()));
+        }
+    }
+    output.report(&head, &nodes)
+}
+
+fn print_peers(
+    output: Output,
+    answers: &[StatusAnswer],
+    membership: &Membership<'_>,
+) -> Result<(), Failure> {
+    output.value(b"\n")?;
+    let head = [
+        "from",
+        "to",
+        "state",
+        "rtt ms",
+        "staleness ms",
+        "shards behind",
+        "votes",
+    ];
+    let peers: Vec<_> = answers
+        .iter()
+        .flat_map(|it| peer_rows(it, membership))
+        .collect();
+    output.report(&head, &peers)
+}
+
+/// Prints the failures that the cluster tolerates, and the nodes that do not vote or have lost a keyspace.
+fn print_summary(output: Output, answers: &[StatusAnswer]) -> Result<(), Failure> {
+    let health = cluster_health(answers, Duration::MAX);
+    if health.regions > 0 {
+        output.value(format!("\n{}\n", health.can_lose()).as_bytes())?;
+    }
+    for reply in answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok())
+    {
+        if !reply.awaiting.is_empty() {
+            let (node, why) = (&reply.node, &reply.awaiting);
+            output.value(format!("\n{node} is not voting: {why}\n").as_bytes())?;
+        }
+        for lost in &reply.lost_keyspaces {
+            output.value(format!("\n{}\n", lost.message).as_bytes())?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the keyspaces whose data the node has lost and cannot restore from another replica.

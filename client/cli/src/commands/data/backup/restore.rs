@@ -48,6 +48,27 @@ impl RestoreJob {
     fn counts(&self) -> MutexGuard<'_, BTreeMap<String, RestoreCounts>> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    /// Returns the sum of the rows that were read back, and their problems. `newest_ms` is the time of the backup's latest write.
+    fn judge(
+        &self,
+        args: &RestoreArgs,
+        plan: &Plan,
+        records: &Records,
+        newest_ms: Option<u64>,
+    ) -> (RestoreCounts, Vec<String>) {
+        let (mut total, mut problems) = (RestoreCounts::default(), Vec::new());
+        for (name, counts) in self.counts().iter_mut() {
+            if let Some(newest_ms) = newest_ms.filter(|_| plan.recovered) {
+                let shift_ms = self.shifts.get(name).copied().unwrap_or(0);
+                result::ignore_older_copies(counts, newest_ms.saturating_sub(shift_ms));
+            }
+            let expects_empty = args.expect_empty || (plan.recovered && records.has(name));
+            problems.extend(result::problems(name, counts, expects_empty));
+            add(&mut total, *counts);
+        }
+        (total, problems)
+    }
 }
 
 pub(super) async fn run(
@@ -97,27 +118,12 @@ pub(super) async fn run(
         progress: Progress::new("restored", RESTORE, shards.len()),
         counts: Mutex::default(),
     });
-    let one = |at: usize| restore(Arc::clone(&work), shards[at].clone());
-    let restored = each(&work.progress, one).await;
-    let rows = work.progress.rows.load(Ordering::Relaxed);
-    restored.map_err(|failure| match rows {
-        0 => failure,
-        _ => Failure::Partly(Box::new(failure)),
-    })?;
+    restore_shards(&work, &shards).await?;
     // Another command may restore the other half of a table.
     for problem in tables.problems(&plan, &cluster) {
         note(format!("warning: {problem}"));
     }
-    let (mut total, mut problems) = (RestoreCounts::default(), Vec::new());
-    for (name, counts) in work.counts().iter_mut() {
-        if let Some(newest_ms) = newest_ms.filter(|_| plan.recovered) {
-            let shift_ms = work.shifts.get(name).copied().unwrap_or(0);
-            result::ignore_older_copies(counts, newest_ms.saturating_sub(shift_ms));
-        }
-        let expects_empty = args.expect_empty || (plan.recovered && records.has(name));
-        problems.extend(result::problems(name, counts, expects_empty));
-        add(&mut total, *counts);
-    }
+    let (total, problems) = work.judge(args, &plan, &records, newest_ms);
     if total.replaced_tables > 0 {
         sleep(REPLACED_WITHIN).await;
     }
@@ -141,6 +147,16 @@ pub(super) async fn run(
         false => Code::Ok,
     };
     code_after_printing(printed.map_err(Failure::afterwards), code)
+}
+
+async fn restore_shards(work: &Arc<RestoreJob>, shards: &[Shard]) -> Result<(), Failure> {
+    let one = |at: usize| restore(Arc::clone(work), shards[at].clone());
+    let restored = each(&work.progress, one).await;
+    let rows = work.progress.rows.load(Ordering::Relaxed);
+    restored.map_err(|failure| match rows {
+        0 => failure,
+        _ => Failure::Partly(Box::new(failure)),
+    })
 }
 
 /// Checks that the backup contains the keyspaces in `names`, and that the cluster has each keyspace of `plan` with the same type. Also

@@ -34,6 +34,23 @@ pub(crate) struct Cluster {
     pub(crate) ready_after: Duration,
 }
 
+/// Opens the `--data-dir`, which must have been created with the same options, or creates a temporary directory.
+fn open_files(args: &DemoArgs, shape: &Shape) -> Result<Files> {
+    let Some(path) = &args.data_dir else {
+        return Files::temporary();
+    };
+    let secure = if args.secure { " --secure" } else { "" };
+    let sites = match args.sites {
+        0 => String::new(),
+        count => format!(" --sites {count}"),
+    };
+    Files::kept(
+        path,
+        shape,
+        &[args.engine.as_str(), secure, sites.as_str()].concat(),
+    )
+}
+
 impl Cluster {
     /// Starts the links and nodes, and waits until the cluster is ready. Returns `None` if `stop` completes first. After an error
     /// or a stop, nothing is left running.
@@ -54,23 +71,11 @@ impl Cluster {
         } else {
             ports.with_dynamodb()
         };
-        let (sites_option, site_keyspaces) = match args.sites {
-            0 => (String::new(), &[][..]),
-            count => (format!(" --sites {count}"), &sites::KEYSPACES[..]),
+        let site_keyspaces = match args.sites {
+            0 => &[][..],
+            _ => &sites::KEYSPACES[..],
         };
-        let files = match &args.data_dir {
-            Some(path) => Files::kept(
-                path,
-                &shape,
-                &[
-                    args.engine.as_str(),
-                    if args.secure { " --secure" } else { "" },
-                    sites_option.as_str(),
-                ]
-                .concat(),
-            )?,
-            None => Files::temporary()?,
-        };
+        let files = open_files(args, &shape)?;
         let plan = links::plan(&shape, ports);
         files.write_settings(&shape, ports, &plan, args, site_keyspaces)?;
         let nodes = Nodes {
