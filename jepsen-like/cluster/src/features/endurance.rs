@@ -3,6 +3,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | [`load`] | The clients, the stream readers and the backups |
+//! | [`pool`] | Random keys and values |
 //! | [`trend`] | Decides whether a series of samples has leveled off |
 
 use std::fs::File;
@@ -12,12 +13,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::sleep;
 
-use super::runner::{Plan, Run, Stage, stop_cluster};
+use super::runner::{Plan, Run, Stage, print_step, stop_cluster};
 use super::{CLUSTER, Options, REGIONS};
 use crate::cluster::process::{self, Memory};
 use crate::dynamodb::own_keyspaces;
 
 mod load;
+mod pool;
 mod trend;
 
 use load::Load;
@@ -67,6 +69,9 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
     stage.grant_access().await.context("Setup")?;
     let stage = &*stage;
     let load = Load::set_up(stage).await.context("Setup")?;
+    let began = Instant::now();
+    load::fill_request_tables(stage).await.context("Fill")?;
+    print_step(began, "Fill the tables of request IDs");
     let mut nodes = vec![Series::default(); REGIONS];
     let before_last_third = async {
         sleep(duration * 2 / 3).await;

@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
-use hansa_client::{Client, Consistency, Error};
+use hansa_client::{BatchItem, Client, Consistency, Error};
+use hansa_consistency::replica::BatchSizes;
 use hansa_jepsen_check::random::Random;
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::pool::Pool;
 use crate::cluster::data;
 use crate::dynamodb::{AccessKey, Connection, Failure};
 use crate::features::cli::retry;
 use crate::features::runner::Stage;
-use crate::features::{BACKUP, STRONG_ONLY, clients, keyspace_text};
+use crate::features::{BACKUP, REGIONS, STRONG_ONLY, clients, keyspace_text};
 
 pub(super) const SHARDS: u16 = 4;
 
@@ -81,11 +83,37 @@ pub(super) fn keyspaces() -> String {
     String::from_iter(all.map(|(name, more)| keyspace_text(name, "register", SHARDS, more)))
 }
 
-/// Returns a random key, which does not compress and in practice never repeats.
-fn new_key(random: &mut Random, bytes: usize) -> String {
-    (0..bytes)
-        .map(|_| char::from(b'a' + random.below(26) as u8))
-        .collect()
+/// Fills the tables in which the nodes remember request IDs. Their size is fixed, but the load would take hours to fill them, which looks
+/// like a leak.
+///
+/// Each item of a batch has a session ID of its own, which derives from the ID of the batch's session. So every write here adds an answer,
+/// and once the answers are full, an evicted session. At the other nodes, it adds a foreign request ID.
+pub(super) async fn fill_request_tables(stage: &Stage) -> Result<()> {
+    let caps = BatchSizes::default().caps;
+    let writes = (caps.recent_answers + caps.recent_sessions).max(caps.foreign_request_ids);
+    // Each node overwrites its own part of the reused keys, so the writes do not conflict.
+    let keys = KEYS as usize / REGIONS;
+    let fills = (0..REGIONS).map(async |node| {
+        let client = stage.connect(node, [node]).await?;
+        for _ in 0..writes.div_ceil(keys) {
+            retry(async || {
+                let own = node * keys..(node + 1) * keys;
+                let items = own.map(|it| BatchItem::put(it.to_string(), "v"));
+                let batch = client.session().batch_write(PLAIN, items);
+                // Waiting for the other regions leaves no backlog for the first samples.
+                let batch = batch
+                    .level(Consistency::Eventual)
+                    .ack_regions(REGIONS as u8 - 1);
+                for result in batch.await?.results {
+                    result?;
+                }
+                Ok(())
+            })
+            .await?;
+        }
+        anyhow::Ok(())
+    });
+    try_join_all(fills).await.map(drop)
 }
 
 pub(super) struct Load {
@@ -94,6 +122,7 @@ pub(super) struct Load {
     endpoints: Vec<SocketAddr>,
     key: AccessKey,
     stream_arn: Value,
+    pool: Pool,
     counts: RefCell<BTreeMap<Activity, Count>>,
 }
 
@@ -113,6 +142,7 @@ impl Load {
             endpoints,
             key,
             stream_arn: table["LatestStreamArn"].take(),
+            pool: Pool::new(&mut Random::new(!stage.options.seed)),
             counts: RefCell::default(),
         })
     }
@@ -224,7 +254,7 @@ impl Load {
             let index = random.below(KEYS);
             let (key, next) = (index.to_string(), ((index + 1) % KEYS).to_string());
             // Random values do not compress, so the journal fills and expires several times in a run.
-            let value = Vec::from_iter((0..VALUE_BYTES).map(|_| random.below(256) as u8));
+            let value = self.pool.value(&mut random, VALUE_BYTES);
             match random.below(20) {
                 0..7 => {
                     let put = client.put(PLAIN, key, value).level(Consistency::Eventual);
@@ -235,7 +265,7 @@ impl Load {
                     self.record(Activity::Get, get.await.map(|_| 1))?;
                 }
                 10..13 => {
-                    let key = new_key(&mut random, DELETED_KEY_BYTES);
+                    let key = self.pool.new_key(&mut random, DELETED_KEY_BYTES);
                     let put = client
                         .put(PLAIN, key.clone(), "v")
                         .level(Consistency::Eventual);
@@ -244,8 +274,9 @@ impl Load {
                     self.record(Activity::Delete, delete.await.map(|_| 1))?;
                 }
                 13..18 => {
+                    let key = self.pool.new_key(&mut random, EXPIRING_KEY_BYTES);
                     let put = client
-                        .put(EXPIRING, new_key(&mut random, EXPIRING_KEY_BYTES), value)
+                        .put(EXPIRING, key, value)
                         .level(Consistency::Eventual);
                     self.record(Activity::ExpiringPut, put.ttl(TTL).await.map(|_| 1))?;
                 }
