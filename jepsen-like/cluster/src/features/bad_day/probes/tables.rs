@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use hansa_consistency::unstable::availability::Feature;
 use serde_json::{Value, json};
@@ -30,12 +30,21 @@ const LIFETIME_S: u64 = 300;
 pub(super) struct Tables {
     nodes: Vec<SocketAddr>,
     key: AccessKey,
+    stream_arn: Value,
     readers: Vec<Reader>,
+}
+
+/// A reader's position in one shard.
+#[derive(Clone)]
+struct Position {
+    shard: Value,
+    /// Null if the shard has closed, and the reader has received all of its records.
+    iterator: Value,
 }
 
 /// The stream reader in one region.
 struct Reader {
-    iterators: RefCell<Vec<Value>>,
+    positions: RefCell<Vec<Position>>,
     /// The start of the newest round whose item has arrived, in Unix milliseconds.
     newest_ms: Cell<u64>,
     /// The new image of each item's last record.
@@ -76,6 +85,11 @@ fn item_key(task: Task<'_>) -> Value {
     json!({"S": format!("{}-{number}", task.place.region)})
 }
 
+/// Returns the request for an iterator at the oldest record of a shard.
+fn shard_start(arn: &Value, shard: &Value) -> Value {
+    json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"})
+}
+
 /// Returns the items by their keys. The stream of a restored table starts empty, and its first records must follow these images.
 async fn scan_images(connection: &mut Connection) -> Result<BTreeMap<String, Value>> {
     let mut request = json!({"TableName": TABLE, "ConsistentRead": true});
@@ -106,16 +120,16 @@ impl Tables {
         if current["TimeToLiveDescription"]["TimeToLiveStatus"] != "ENABLED" {
             connection.call("UpdateTimeToLive", &expiry).await?;
         }
-        let mut iterators = Vec::new();
+        let mut positions = Vec::new();
         for shard in connection.stream_shards(&arn).await? {
-            let start =
-                json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
-            iterators
-                .push(connection.call("GetShardIterator", &start).await?["ShardIterator"].take());
+            let start = shard_start(&arn, &shard);
+            let iterator =
+                connection.call("GetShardIterator", &start).await?["ShardIterator"].take();
+            positions.push(Position { shard, iterator });
         }
         let images = retry(async || scan_images(&mut connection).await).await?;
         let reader = |_| Reader {
-            iterators: RefCell::new(iterators.clone()),
+            positions: RefCell::new(positions.clone()),
             newest_ms: Cell::default(),
             images: RefCell::new(images.clone()),
             is_restored: !images.is_empty(),
@@ -124,6 +138,7 @@ impl Tables {
         Ok(Tables {
             nodes,
             key: key.clone(),
+            stream_arn: arn,
             readers: PLACES.map(reader).into(),
         })
     }
@@ -146,19 +161,43 @@ impl Tables {
             .map(drop)
     }
 
+    /// Returns the start of a closed shard's child. Shards close when a cluster switches to stored format 5.
+    async fn open_child(&self, task: Task<'_>, parent: &Value) -> Result<Position> {
+        let request = json!({"StreamArn": self.stream_arn});
+        let stream = self.call(task, "DescribeStream", request).await?;
+        let shards = stream["StreamDescription"]["Shards"].as_array();
+        let child = shards
+            .into_iter()
+            .flatten()
+            .find(|it| it["ParentShardId"] == *parent);
+        let child =
+            child.with_context(|| format!("the closed shard {parent} does not have a child"))?;
+        let shard = child["ShardId"].clone();
+        let start = shard_start(&self.stream_arn, &shard);
+        let iterator = self.call(task, "GetShardIterator", start).await?["ShardIterator"].take();
+        Ok(Position { shard, iterator })
+    }
+
     /// Reads each shard once. Succeeds if a write has arrived that the task's region began after the start of this round.
     async fn read_stream(&self, task: Task<'_>) -> Result<()> {
         let (reader, region) = (
             &self.readers[task.place.region],
             task.place.region.to_string(),
         );
-        let iterators = reader.iterators.borrow().clone();
-        let reads = iterators
+        let positions = reader.positions.borrow().clone();
+        let reads = positions
             .into_iter()
             .enumerate()
-            .map(async |(shard, iterator)| {
+            .map(async |(index, mut position)| {
+                if position.iterator.is_null() {
+                    position = self.open_child(task, &position.shard).await?;
+                }
                 let mut page = self
-                    .call(task, "GetRecords", json!({"ShardIterator": iterator}))
+                    .call(
+                        task,
+                        "GetRecords",
+                        json!({"ShardIterator": position.iterator}),
+                    )
                     .await?;
                 for record in page["Records"].as_array().into_iter().flatten() {
                     reader.follow(record);
@@ -172,7 +211,8 @@ impl Tables {
                             .set(reader.newest_ms.get().max(round.parse()?));
                     }
                 }
-                reader.iterators.borrow_mut()[shard] = page["NextShardIterator"].take();
+                position.iterator = page["NextShardIterator"].take();
+                reader.positions.borrow_mut()[index] = position;
                 anyhow::Ok(())
             });
         try_join_all(reads).await?;
