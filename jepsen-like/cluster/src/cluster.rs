@@ -43,7 +43,7 @@ pub(crate) mod site;
 mod spec;
 
 pub use ports::{Addresses, Ports};
-pub(crate) use spec::Extras;
+pub(crate) use spec::{Extras, Version};
 pub use spec::{NODES_MAX, Spec, Wires};
 
 use clock::Clocks;
@@ -94,6 +94,8 @@ struct Node {
     waits: bool,
     /// Whether the node runs the next version after its next restart.
     next: bool,
+    /// The version with which the node starts.
+    version: Version,
     membership: Membership,
     /// The number of log bytes that have been searched for panics.
     searched: u64,
@@ -124,6 +126,7 @@ impl Node {
 pub struct Cluster {
     spec: Spec,
     program: PathBuf,
+    earlier_program: Option<PathBuf>,
     ports: Ports,
     /// Further ports, whose client addresses serve the DynamoDB endpoint.
     dynamodb_ports: Option<Ports>,
@@ -167,13 +170,14 @@ impl Cluster {
             .has_dynamodb
             .then(|| Ports::take(spec.layout.nodes()));
         if spec.secure {
-            files.make_certs(&program)?;
+            files.make_certs(extras.earlier_program.as_ref().unwrap_or(&program))?;
         }
         let clocks = spec.clocks.then(|| Clocks::prepare(&spec, &files));
         let disks = disks(&spec, &files)?;
         let nodes = std::iter::repeat_with(Node::default);
         let mut cluster = Cluster {
             program,
+            earlier_program: extras.earlier_program.clone(),
             ports,
             dynamodb_ports: dynamodb_ports.transpose()?,
             network,
@@ -190,6 +194,9 @@ impl Cluster {
             spec,
         };
         for node in 0..cluster.nodes.len() {
+            if extras.earlier_program.is_some() {
+                cluster.set_version(node, Version::Earlier);
+            }
             cluster.spawn(node, false)?;
         }
         Ok(cluster)
@@ -228,6 +235,11 @@ impl Cluster {
 
     pub(crate) fn set_membership(&mut self, node: NodeIndex, membership: Membership) {
         self.nodes[node].membership = membership;
+    }
+
+    /// Takes effect when the node starts again.
+    pub(crate) fn set_version(&mut self, node: NodeIndex, version: Version) {
+        self.nodes[node].version = version;
     }
 
     pub(crate) fn nodes_with(&self, membership: Membership) -> impl Iterator<Item = NodeIndex> {
@@ -517,8 +529,11 @@ impl Cluster {
         // would report the damage at an unpredictable time.
         let is_harmed = self.nodes[node].harmed;
         environment.extend(is_harmed.then(|| ("HANSA_VERIFY", "full".into())));
+        if let Version::Limited(format) = self.nodes[node].version {
+            environment.push(("HANSA_FORMAT_MAX", format.to_string().into()));
+        }
         let launch = Launch {
-            command: self.network.command(node, &self.program),
+            command: self.network.command(node, self.program_of(node)?),
             settings: &self.files.settings(&name),
             folder: self.files.path(),
             log: &self.files.log(&name),
@@ -535,6 +550,16 @@ impl Cluster {
         (slot.had_faulty_disk, slot.ill, slot.waits) = (slot.faulty, slot.faulty, false);
         slot.unsynced &= slot.faulty;
         Ok(())
+    }
+
+    fn program_of(&self, node: NodeIndex) -> Result<&Path> {
+        match self.nodes[node].version {
+            Version::Earlier => {
+                let program = self.earlier_program.as_deref();
+                program.context("the cluster was started without an earlier release")
+            }
+            Version::Limited(_) | Version::Current => Ok(&self.program),
+        }
     }
 
     /// Returns the environment variable that enables the mutant.

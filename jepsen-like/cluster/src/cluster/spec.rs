@@ -76,6 +76,20 @@ pub(crate) struct Extras {
     pub(crate) has_dynamodb: bool,
     /// Whether each node of a region is in a zone of its own.
     pub(crate) has_zones: bool,
+    /// The absolute path of an earlier release's `hansa`, which creates the certificates and with which all nodes start.
+    pub(crate) earlier_program: Option<PathBuf>,
+}
+
+/// The version that a node runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Version {
+    /// The binary [`Extras::earlier_program`].
+    Earlier,
+    /// The binary under test, with this `format_max`.
+    Limited(u8),
+    /// The binary under test.
+    #[default]
+    Current,
 }
 
 impl Extras {

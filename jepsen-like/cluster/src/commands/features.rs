@@ -101,6 +101,9 @@ pub struct BadDayArgs {
     /// Number of random pairs of conditions for each number of replicas.
     #[arg(long, default_value_t = 2, conflicts_with = "conditions", value_parser = clap::value_parser!(u8).range(..=100))]
     pairs: u8,
+    /// Instead of the cases, run a rolling upgrade and rollbacks with three replicas, from this `hansa` binary of release 0.3.0.
+    #[arg(long, value_name = "BIN", conflicts_with_all = ["conditions", "replicas", "pairs"])]
+    upgrade_from: Option<PathBuf>,
     /// Seed for the pairs and the requests.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -208,6 +211,16 @@ fn sink_program(path: &Path) -> anyhow::Result<PathBuf> {
     program.with_context(|| {
         format!(
             "{} is not a file: pass the path of hansa-sink to --sink-bin",
+            path.display()
+        )
+    })
+}
+
+fn earlier_program(path: &Path) -> anyhow::Result<PathBuf> {
+    let program = path.canonicalize().ok().filter(|it| it.is_file());
+    program.with_context(|| {
+        format!(
+            "{} is not a file: pass the `hansa` binary of release 0.3.0 to --upgrade-from",
             path.display()
         )
     })
@@ -323,6 +336,11 @@ pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
     if needs_sink && sink.is_none() {
         bail!("sinks and backups need hansa-sink: pass its path with --sink-bin");
     }
+    let earlier = args
+        .upgrade_from
+        .as_deref()
+        .map(earlier_program)
+        .transpose()?;
     let (mut random, mut cases) = (Random::new(args.seed), Vec::new());
     for replicas in REPLICAS {
         let mut all = Conditions::all(&mut random, args.pairs.into());
@@ -352,9 +370,16 @@ pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
         out: args.out,
         replace: args.replace,
     };
-    execute(common, "jepsen-bad-day", async |options: &Options| {
-        crate::features::bad_day::run(options, selection).await
-    })
+    execute(
+        common,
+        "jepsen-bad-day",
+        async |options: &Options| match earlier {
+            Some(earlier) => {
+                crate::features::bad_day::upgrade::run(options, &selection, earlier).await
+            }
+            None => crate::features::bad_day::run(options, selection).await,
+        },
+    )
 }
 
 /// Executes the recovery test and returns whether all of its paths passed.

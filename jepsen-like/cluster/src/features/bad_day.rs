@@ -9,6 +9,7 @@
 //! | [`probes`] | A workload that uses every feature on every shard, and checks that errors are true |
 //! | [`expected`] | The cells that are known to fail, with their causes |
 //! | [`table`] | The table of results |
+//! | [`upgrade`] | A rolling upgrade from release 0.3.0, with rollbacks |
 //! | `manual.rs` | Generates the manual's table of available features |
 
 use std::fs;
@@ -26,7 +27,7 @@ use super::streams::Streams;
 use super::transactions::Transactions;
 use super::{CLUSTER, Options, indexes, streams, transactions};
 use crate::cluster::data;
-use crate::dynamodb::own_keyspaces;
+use crate::dynamodb::{AccessKey, own_keyspaces};
 use crate::target::Target as _;
 
 pub(crate) mod case;
@@ -35,6 +36,7 @@ mod expected;
 mod manual;
 mod probes;
 pub(crate) mod table;
+pub(crate) mod upgrade;
 
 use case::{Case, Condition};
 use probes::Probes;
@@ -52,6 +54,16 @@ pub(crate) struct Selection {
     pub(crate) sink: Option<PathBuf>,
 }
 
+impl Selection {
+    fn report_missing_sink(&self) {
+        if self.sink.is_none() && self.features.is_empty() {
+            println!(
+                "not run: sinks and continuous backups: hansa-sink is not built; pass its path with --sink-bin"
+            );
+        }
+    }
+}
+
 /// Runs the cases, and prints a line for each and then the table. Returns whether the results agree with the expected failures.
 ///
 /// # Errors
@@ -59,11 +71,7 @@ pub(crate) struct Selection {
 pub(crate) async fn run(options: &Options, mut selection: Selection) -> Result<bool> {
     let names = Vec::from_iter(selection.cases.iter().map(Case::folder));
     clear_folders(options, &names)?;
-    if selection.sink.is_none() && selection.features.is_empty() {
-        println!(
-            "not run: sinks and continuous backups: hansa-sink is not built; pass its path with --sink-bin"
-        );
-    }
+    selection.report_missing_sink();
     if let Err(why) = crate::disk::possible()
         && selection.cases.iter().any(|it| it.has(Condition::FullDisk))
     {
@@ -152,20 +160,25 @@ pub(super) fn plan(options: &Options, layout: Layout, replicas: usize) -> Plan {
 }
 
 pub(super) async fn add_workloads(run: &mut Run, selection: &Selection) -> Result<()> {
+    let key = add_format_4_workloads(run, selection).await?;
+    add_format_5_workloads(run, selection, &key).await
+}
+
+/// Adds the workloads that release 0.3.0 supports. Returns the access key of their user.
+async fn add_format_4_workloads(run: &mut Run, selection: &Selection) -> Result<AccessKey> {
     run.stage.grant_access().await?;
     let stage = &run.stage;
     let key = stage.cli()?.access_key("app").await?;
     let probes = Probes::set_up(stage, &key, selection);
     if !selection.features.is_empty() {
         run.workloads.push(Box::new(probes.await?));
-        return Ok(());
+        return Ok(key);
     }
-    let (probes, streams, transactions, indexes, tables, ()) = tokio::try_join!(
+    let (probes, streams, transactions, indexes, ()) = tokio::try_join!(
         probes,
         Streams::set_up(stage),
         Transactions::set_up(stage, None),
         Indexes::set_up(stage),
-        Tables::set_up(stage, &key),
         Indexes::create_item_index(stage),
     )?;
     run.workloads = vec![
@@ -173,8 +186,20 @@ pub(super) async fn add_workloads(run: &mut Run, selection: &Selection) -> Resul
         Box::new(streams),
         Box::new(transactions),
         Box::new(indexes),
-        Box::new(tables),
     ];
+    Ok(key)
+}
+
+/// Adds the DynamoDB workload, which requires that a retried write is applied once.
+async fn add_format_5_workloads(
+    run: &mut Run,
+    selection: &Selection,
+    key: &AccessKey,
+) -> Result<()> {
+    if selection.features.is_empty() {
+        let tables = Tables::set_up(&run.stage, key).await?;
+        run.workloads.push(Box::new(tables));
+    }
     Ok(())
 }
 

@@ -47,6 +47,7 @@ impl Situation {
                 }
                 Op::Topology(_) => it.is_unspecified = true,
                 Op::Restart(_)
+                | Op::Deploy(..)
                 | Op::Crash(_)
                 | Op::SlowLinks(_)
                 | Op::Clocks { .. }

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::{Op, Plan, Situation};
-use crate::cluster::{Cluster, Membership};
+use crate::cluster::{Cluster, Membership, Version};
 use crate::features::cli::{Cli, PATIENCE, RETRY_PAUSE};
 use crate::features::{Options, clients};
 use crate::target::Target as _;
@@ -147,6 +147,12 @@ impl Stage {
             }
             Op::Pause(node) => self.act([Action::Pause(node)]).await,
             Op::Restart(node) => self.act([Action::Stop(node), Action::Start(node)]).await,
+            Op::Deploy(version, ref nodes) => {
+                for &node in nodes {
+                    self.deploy(node, version).await?;
+                }
+                Ok(())
+            }
             Op::Crash(region) => {
                 let nodes = layout.nodes_of(region);
                 let nodes = Vec::from_iter(nodes.filter(|it| self.cluster().is_running(*it)));
@@ -204,6 +210,18 @@ impl Stage {
             self.target.cluster_mut().heal().await?;
         }
         Ok(())
+    }
+
+    /// Drains a node, restarts it with another version, and waits until it votes.
+    async fn deploy(&mut self, node: NodeIndex, version: Version) -> Result<()> {
+        let name = self.target.node_name(node);
+        let cli = Cli::at(self.cluster(), node, &self.options.folder)?;
+        cli.succeed(&format!("node drain {name}")).await?;
+        self.target.cluster_mut().set_version(node, version);
+        self.act([Action::Stop(node), Action::Start(node)]).await?;
+        cli.succeed(&format!("admin readmit {name}"))
+            .await
+            .map(drop)
     }
 
     async fn set_links(&mut self, region: usize, wire: Wire) -> Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hansa_jepsen_check::nemesis::NodeIndex;
 use hansa_jepsen_check::random::Random;
 
+use crate::cluster::Version;
 use crate::features::LAYOUT;
 
 /// The usual duration of a fault. It exceeds the time in which the nodes detect a fault and recover an abandoned transaction.
@@ -23,6 +24,8 @@ pub(in crate::features) enum Op {
     Pause(NodeIndex),
     /// Stops a node with SIGTERM, and restarts it at once.
     Restart(NodeIndex),
+    /// Restarts these nodes with another version, one at a time, as in the manual's rolling upgrade.
+    Deploy(Version, Vec<NodeIndex>),
     /// Kills the running nodes of a region, and restarts them at once.
     Crash(usize),
     /// Kills a node, and restarts it at once with an empty disk.
