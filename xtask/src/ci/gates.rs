@@ -8,6 +8,7 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::Context;
 
+use super::earlier_release;
 use super::rotation::Rotation;
 use crate::test_build::{self, CORE_MUTANTS, binary, target};
 use crate::{documented, tidy};
@@ -115,6 +116,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("restores", Release, Call(restores)),
     gate("recovery", Release, Call(recovery)),
+    gate("upgrade", Release, Call(upgrade)),
     gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
@@ -137,6 +139,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the index run with random steps",
     "the other cells of the bad-day test",
     "the recovery test",
+    "the rolling upgrade from the previous release",
     "the other calls of the memory test, and its floods at full size",
     "the self-check during faults and against mutants",
     "the damage sweep beyond its fixed sample",
@@ -530,8 +533,7 @@ fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     command.args(["bad-day", "--out", "target/jepsen-bad-day", "--replace"]);
     let Scope::Commit(rotation) = scope else {
         command.arg("--bin").arg(target(root).join("release/hansa"));
-        let build = ["build", "--release", "--locked", "--package=hansa"];
-        return Ok(succeeds(cargo(root).args(build))? && succeeds(&mut command)?);
+        return Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?);
     };
     command.args([
         "--replicas",
@@ -554,11 +556,11 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         ];
         return succeeds(harness(root).args(arguments).args(sample));
     }
-    let build =
-        |package: &str| succeeds(cargo(root).args(["build", "--release", "--locked", package]));
     let mut command = Command::new(target(root).join("release/hansa-jepsen"));
     command.current_dir(root).args(arguments);
-    Ok(build("--package=hansa")? && build("--package=hansa-jepsen")? && succeeds(&mut command)?)
+    Ok(build_optimized(root, "hansa")?
+        && build_optimized(root, "hansa-jepsen")?
+        && succeeds(&mut command)?)
 }
 
 /// Runs all paths of the recovery test, with the binary that the `sink` gate built.
@@ -566,6 +568,18 @@ fn recovery(root: &Path, _: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(["recovery", "--out", "target/jepsen-recovery", "--replace"]);
     succeeds(command.arg("--sink-bin").arg(binary(root, "hansa-sink")))
+}
+
+/// Upgrades the bad-day cluster from the previous release, with optimized nodes and the binary that the `sink` gate built.
+fn upgrade(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    let mut command = harness(root);
+    command.args(["bad-day", "--out", "target/jepsen-upgrade", "--replace"]);
+    command
+        .arg("--upgrade-from")
+        .arg(earlier_release::build(root)?);
+    command.arg("--bin").arg(target(root).join("release/hansa"));
+    command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
+    Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?)
 }
 
 /// Checks the bank of a transaction run at 100 restored times, with the binary that the `sink` gate built.
@@ -691,6 +705,10 @@ fn alarms(root: &Path, _: Scope) -> anyhow::Result<bool> {
         passed = passed && run(["--mutant", mutant])?;
     }
     Ok(passed)
+}
+
+fn build_optimized(root: &Path, package: &str) -> anyhow::Result<bool> {
+    succeeds(cargo(root).args(["build", "--release", "--locked", "--package", package]))
 }
 
 fn build_all_mutants(root: &Path) -> anyhow::Result<bool> {

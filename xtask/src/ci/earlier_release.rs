@@ -1,0 +1,41 @@
+//! Builds the `hansa` binary of the release from which the gate `upgrade` starts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+
+use crate::test_build::target;
+use crate::tool;
+
+/// The commit of release 0.3.0.
+const COMMIT: &str = "65162eca9e8c1c6d93e8a483974544fd5a7dbdc0";
+
+/// Builds the release from Git's history, inside the target directory. Returns the path of the binary.
+pub(super) fn build(root: &Path) -> anyhow::Result<PathBuf> {
+    let folder = target(root).join("earlier-release").join(COMMIT);
+    fs::create_dir_all(&folder)?;
+    // The archive gives each file the time of the commit, so a second call compiles nothing.
+    let archive = folder.with_extension("tar");
+    let mut git = Command::new("git");
+    git.args(["--git-dir=.git", "archive", "--output"]);
+    git.arg(&archive).arg(COMMIT).current_dir(root);
+    tool::output(&mut git).with_context(|| {
+        format!("cannot read release 0.3.0: use a Git clone that has the commit {COMMIT}")
+    })?;
+    let mut tar = Command::new("tar");
+    tool::output(tar.arg("-xf").arg(&archive).current_dir(&folder))?;
+    fs::remove_file(archive)?;
+    // In a shared target directory, this binary would replace the binary under test.
+    let mut cargo = Command::new("cargo");
+    cargo.args(["build", "--release", "--locked", "--package=hansa"]);
+    cargo.arg("--target-dir=target").current_dir(&folder);
+    let status = cargo.status().context("cannot start cargo")?;
+    ensure!(
+        status.success(),
+        "cannot build release 0.3.0 in {}",
+        folder.display()
+    );
+    Ok(folder.join("target/release/hansa"))
+}
