@@ -16,6 +16,7 @@ use crate::error::{Error, Result, ensure};
 use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES};
 pub(crate) use crate::lock::lock;
 use crate::memory::{HeldValues, Memory};
+use crate::parsing::process_json;
 use crate::table::Address;
 
 /// The attempts of a write whose outcome is unknown, and the pause between them.
@@ -80,6 +81,13 @@ pub(crate) struct Version {
     pub(crate) value: Option<Bytes>,
     pub(crate) etag: Bytes,
     pub(crate) header: v1::ReplyHeader,
+}
+
+impl Version {
+    /// The size of the value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len)
+    }
 }
 
 pub(crate) enum Swap {
@@ -195,7 +203,7 @@ impl Native {
         let body = self.get_request(address, options)?;
         let reply = self.node.try_read(client, body).await?;
         let version = reply.map(version_of).transpose()?;
-        Ok(version.filter(|it| memory.try_add(it.value.as_ref().map_or(0, Bytes::len))))
+        Ok(version.filter(|it| memory.try_add(it.bytes())))
     }
 
     fn get_request(&self, address: &Address, options: v1::RequestOptions) -> Result<Body> {
@@ -416,8 +424,9 @@ impl Native {
             let shared = (Arc::clone(&evaluate), Arc::clone(&held), Arc::clone(&last));
             let verdict = move |values: &[Observed]| {
                 let (evaluate, held, last) = &shared;
-                let fits = held.try_cover(Observed::total_bytes(values));
-                let (result, writes) = fits.then(|| evaluate(values)).unzip();
+                let stored = Observed::total_bytes(values);
+                let run = || process_json(stored, || evaluate(values));
+                let (result, writes) = held.try_cover(stored).then(run).unzip();
                 *lock(last) = result;
                 Verdict::Commit(writes.unwrap_or_else(|| vec![None; values.len()]))
             };

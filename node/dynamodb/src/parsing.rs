@@ -15,14 +15,20 @@ use crate::item::{self, pass};
 use crate::limits::{KEPT_PART_BYTES_MAX, STRING_BYTES_MAX};
 use crate::native::lock;
 
-/// Longer JSON is parsed while another thread takes over the runtime's tasks.
+/// Longer JSON is processed while another thread takes over the runtime's tasks.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-fn parse_with<T>(json: &[u8], parser: fn(&[u8]) -> Result<T>) -> Result<T> {
-    match json.len() <= INLINE_BYTES_MAX {
-        true => parser(json),
-        false => tokio::task::block_in_place(|| parser(json)),
+/// Runs work that parses or writes this much JSON. Long work on a thread of the runtime would delay the messages of the node's peers, and
+/// the node would then reject strong requests for lack of a quorum.
+pub(crate) fn process_json<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
+    match bytes <= INLINE_BYTES_MAX {
+        true => work(),
+        false => tokio::task::block_in_place(work),
     }
+}
+
+fn parse_with<T>(json: &[u8], parser: fn(&[u8]) -> Result<T>) -> Result<T> {
+    process_json(json.len(), || parser(json))
 }
 
 /// Parses the body of a request.
@@ -203,6 +209,16 @@ mod tests {
             let (alive, peak) = ALIVE.get();
             ALIVE.set((alive - 1, peak));
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_long_json_is_processed() {
+        let processing = tokio::spawn(async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send("heartbeat") });
+            process_json(INLINE_BYTES_MAX + 1, || receiver.recv())
+        });
+        assert_eq!(processing.await.unwrap(), Ok("heartbeat"));
     }
 
     #[test]

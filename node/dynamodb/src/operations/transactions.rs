@@ -19,7 +19,7 @@ use crate::digest::ListHash;
 use crate::error::{Error, Result, invalid, outcome};
 use crate::limits::{KEPT_EXPRESSION_BYTES_MAX, READ_COPIES, TRANSACTION_ITEMS_MAX};
 use crate::native::{Access, Native};
-use crate::parsing::{Deferred, List};
+use crate::parsing::{Deferred, List, process_json};
 use crate::table::{Address, Table};
 use crate::write::transaction::{
     Rebuild, Step, Transaction, check_size, error_of, unless_canceled,
@@ -140,9 +140,21 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -
     let (values, header) = end_all(admitted, read)?;
     call.note(&header);
     consumed.transactional = Some("ReadCapacityUnits");
+    let stored = Observed::total_bytes(&values);
+    let response = process_json(stored, || responses(values, &items, &tables, &mut consumed))?;
+    Ok(response.with("ConsumedCapacity", consumed.by_table()))
+}
+
+/// The selected attributes of the items that a transaction has read.
+fn responses(
+    values: Vec<Observed>,
+    items: &[Deferred<Read>],
+    tables: &[Arc<Table>],
+    consumed: &mut Consumed,
+) -> Result<Response> {
     let (mut response, mut bytes) = (Response::default(), 0);
     response.begin_list("Responses");
-    for ((row, item), table) in values.into_iter().zip(&items).zip(&tables) {
+    for ((row, item), table) in values.into_iter().zip(items).zip(tables) {
         let projection = get_of(item)?.projection()?;
         let (item, size) = select(row.value.as_ref(), projection.as_ref())?;
         bytes += size;
@@ -153,7 +165,7 @@ pub(super) async fn get(call: &Call<'_>, mut request: Request<Deferred<Read>>) -
         ));
     }
     response.end_list();
-    Ok(response.with("ConsumedCapacity", consumed.by_table()))
+    Ok(response)
 }
 
 /// Admits a transaction once for each of its tables. If each item counted, a large transaction could never pass a low rate limit.

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use hansa_node::unstable::Verb;
 
@@ -17,7 +16,7 @@ use crate::item::size_of;
 use crate::limits::{BATCH_GET_BYTES_MAX, REQUEST_WITHIN, STORED_BYTES_MAX};
 use crate::native::{Native, Version};
 use crate::operations::get::{GetRequest, select};
-use crate::parsing::Deferred;
+use crate::parsing::{Deferred, process_json};
 use crate::table::{Address, Table};
 
 /// The most keys in a later round. Their charge is half of the budget's part for replies, and leaves the rest to other callers.
@@ -140,11 +139,28 @@ impl<'a> Reader<'a> {
             reads.push(fetch(call, &keys[*at], is_charged));
         }
         let versions = join_all(reads).await;
+        let bytes = versions
+            .iter()
+            .flatten()
+            .flatten()
+            .map(Version::bytes)
+            .sum();
+        process_json(bytes, || self.select_round(round, versions, is_charged));
+    }
+
+    /// Stores the results of a round, and releases the memory that they do not need.
+    fn select_round(
+        &mut self,
+        round: Vec<usize>,
+        versions: Vec<Result<Option<Version>>>,
+        is_charged: bool,
+    ) {
+        let (call, keys) = (self.call, self.keys);
         let (mut last, mut released) = (None, 0);
         for (at, version) in round.into_iter().zip(versions) {
             let charged = match &version {
                 _ if is_charged => STORED_BYTES_MAX,
-                Ok(Some(it)) => it.value.as_ref().map_or(0, Bytes::len),
+                Ok(Some(it)) => it.bytes(),
                 _ => 0,
             };
             let result = version.and_then(|version| match version {
