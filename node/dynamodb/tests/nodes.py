@@ -6,6 +6,7 @@ import shutil
 import socket
 import subprocess
 import time
+import urllib.request
 import uuid
 from pathlib import Path
 
@@ -104,7 +105,8 @@ class Cluster(contextlib.ExitStack):
         command = [self.binary, "serve", "--node", self.nodes[region], "--data-dir", region]
         command += [] if self.durable else ["--engine", "memory"]
         command += ["--listen", self.address(region, "client"), "--peer-listen", self.address(region, "peer")]
-        command += ["--dynamodb-listen", self.address(region, "dynamodb"), "--metrics-listen", "off"]
+        command += ["--dynamodb-listen", self.address(region, "dynamodb")]
+        command += ["--metrics-listen", "off" if self.secure else self.address(region, "metrics")]
         command += ["--certs", "certs" if self.secure else "off", *self.options]
         path = self.directory / f"{region}.log"
         with path.open("wb") as log:
@@ -119,6 +121,12 @@ class Cluster(contextlib.ExitStack):
             process.wait()
             print(f"--- the end of {path.name}", *path.read_text().splitlines()[-10:], sep="\n")
             assert "panicked" not in path.read_text()
+
+    def metric(self, region, name):
+        """The value of a metric that has one series. A secure cluster does not serve metrics."""
+        with urllib.request.urlopen(f"{self.url(region, 'metrics')}/metrics", timeout=PATIENCE) as reply:
+            [line] = [it for it in reply.read().decode().splitlines() if it.startswith(name + "{")]
+        return float(line.split()[-1])
 
     def kill(self, region):
         self.processes[region].kill()

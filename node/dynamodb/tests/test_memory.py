@@ -1,17 +1,17 @@
 """Requests that need more than the node's memory budget has."""
 
 from concurrent.futures import ThreadPoolExecutor
-from time import monotonic
 from uuid import uuid4
 
-from botocore.exceptions import ClientError
+import pytest
 from nodes import eventually
 from support import item, read, values
 
 LARGE = "x" * 390_000
 
-# The seconds after which a busy node may end a batch, or stop waiting for memory.
-HALF_TIME_LIMIT = 5
+
+def rejections(cluster):
+    return cluster.metric("eu", "hansa_request_memory_rejections_total")
 
 
 def put_items(client, table, key, count, text):
@@ -27,16 +27,25 @@ def test_batch_of_ordinary_items_needs_one_request(eu, other_table, key):
     assert (len(reply["Responses"][other_table]), reply["UnprocessedKeys"]) == (100, {})
 
 
-def test_batch_returns_16_mib_on_an_idle_node(eu, other_table, key):
-    request = {"Keys": put_items(eu, other_table, key, 45, LARGE)}
-    # A 44th item would exceed 16 MiB. With a projection, only the selected attributes count.
-    for options, expected in [({}, 43), ({"ProjectionExpression": "r"}, 45)]:
-        began = monotonic()
-        reply = eu.batch_get_item(RequestItems={other_table: request | options})
-        returned = [it["r"] for it in reply["Responses"][other_table]]
-        assert len(returned) == expected or monotonic() - began >= HALF_TIME_LIMIT
-        left = [it["r"] for it in reply["UnprocessedKeys"].get(other_table, {"Keys": []})["Keys"]]
-        assert sorted(int(it["N"]) for it in returned + left) == list(range(45))
+@pytest.mark.parametrize("is_consistent", [False, True])
+def test_batch_returns_16_mib_on_an_idle_node(cluster, eu, other_table, key, is_consistent):
+    request = {"Keys": put_items(eu, other_table, key, 45, LARGE), "ConsistentRead": is_consistent}
+    before = rejections(cluster)
+
+    def page_sizes(options):
+        pages, left = [], {other_table: request | options}
+        while left:
+            reply = eu.batch_get_item(RequestItems=left)
+            pages.append([int(it["r"]["N"]) for it in reply["Responses"][other_table]])
+            left = reply["UnprocessedKeys"]
+        assert sorted(it for page in pages for it in page) == list(range(45))
+        assert rejections(cluster) == before
+        return [len(it) for it in pages]
+
+    # A 44th item would exceed 16 MiB. A busy node may end a batch earlier.
+    eventually(lambda: page_sizes({})[0] == 43, "a full response")
+    # With a projection, only the selected attributes count.
+    eventually(lambda: page_sizes({"ProjectionExpression": "r"}) == [45], "one response with all keys")
 
 
 def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key):
@@ -51,22 +60,23 @@ def test_concurrent_updates_of_large_items_are_applied_once(eu, other_table, key
 
 
 def test_concurrent_transactions_on_large_items_wait_for_memory(cluster, eu, other_table, key):
-    keys, client = put_items(eu, other_table, key, 20, LARGE), cluster.client("eu", retries=0)
+    keys, rounds = put_items(eu, other_table, key, 20, LARGE), 0
 
     def add(some):
         updates = [{"TableName": other_table, "Key": it, "UpdateExpression": "ADD n :n", **values(n=1)} for it in some]
-        began = monotonic()
-        try:
-            client.transact_write_items(TransactItems=[{"Update": it} for it in updates])
-        except ClientError:
-            if monotonic() - began < HALF_TIME_LIMIT:
-                raise
-            return []
-        return some
+        eu.transact_write_items(TransactItems=[{"Update": it} for it in updates])
 
-    with ThreadPoolExecutor(2) as pool:
-        committed = [it for some in pool.map(add, [keys[:10], keys[10:]]) for it in some]
-    assert [read(eu, other_table, it)["n"] for it in committed] == [{"N": "1"}] * len(committed)
+    def both_commit_without_rejection():
+        nonlocal rounds
+        before = rejections(cluster)
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(add, [keys[:10], keys[10:]]))
+        rounds += 1
+        return rejections(cluster) == before
+
+    # On a busy node, the wait for memory can time out. The client then retries, so every round commits.
+    eventually(both_commit_without_rejection, "two transactions without a rejection")
+    assert [read(eu, other_table, it)["n"] for it in keys] == [{"N": str(rounds)}] * len(keys)
 
 
 def test_request_beyond_the_largest_charge_succeeds_on_an_idle_node(eu, other_table, key):
