@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::{AuditSubject, Client, LocalNode};
 
-use crate::native::lock;
+use crate::lock::lock;
 use crate::table::Table;
 
 pub(crate) struct Operation {

@@ -26,7 +26,8 @@ use self::lease::Lease;
 use self::rows::{Kind, address};
 use crate::error::{Error, IN_USE, LIMIT_EXCEEDED, Result, ensure, invalid};
 use crate::limits::TABLES_MAX;
-use crate::native::{Native, Swap, Version, at, lock};
+use crate::lock::lock;
+use crate::native::{Native, Swap, Version, at};
 use crate::table::{Status, Table};
 
 /// How long a request waits for the catalog's quorum if it could also use the local replica.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{CLIENT_TOKEN_LASTS, REQUEST_WITHIN};
-use crate::native::lock;
+use crate::lock::lock;
 
 /// How long other nodes can lag behind this node's switch to stored format 5.
 const FORMAT_SPREADS_WITHIN: Duration = Duration::from_secs(30);

@@ -13,13 +13,13 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `limits.rs`, `error.rs`, `constraints.rs` | DynamoDB's limits and errors |
+//! | `lock.rs` | Locking a mutex |
 //! | `digest.rs` | Digests for the names of rows, and for requests |
 //! | `item.rs` | Attribute values |
 //! | `parsing.rs` | Parsing a request in bounded memory |
 //! | `expression.rs` | Expressions |
 //! | `table.rs`, `records.rs` | The stored forms of definitions, items and stream records |
 //! | `invalid_rows.rs` | Rows of a table that are not valid items |
-//! | `lock.rs` | Locking a mutex |
 //! | `memory.rs` | A request's charge in the node's memory budget |
 //! | `native.rs` | The node's operations |
 //! | `format.rs` | The switch to stored format 5 |

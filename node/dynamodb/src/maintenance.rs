@@ -25,7 +25,8 @@ use crate::format::FormatHistory;
 use crate::future_times::is_future;
 use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
-use crate::native::{Native, Page, Swap, Version, at, lock, value_of};
+use crate::lock::lock;
+use crate::native::{Native, Page, Swap, Version, at, value_of};
 use crate::table::{Address, Status, Table, decode};
 use crate::write::{Change, Mutation, Writers};
 

@@ -14,7 +14,7 @@ use hansa_proto::v1::{self, Level};
 
 use crate::error::{Error, Result, ensure};
 use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES};
-pub(crate) use crate::lock::lock;
+use crate::lock::lock;
 use crate::memory::{HeldValues, Memory};
 use crate::parsing::process_json;
 use crate::table::Address;

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::error::{Result, ensure, invalid};
 use crate::item::{self, pass};
 use crate::limits::{KEPT_PART_BYTES_MAX, STRING_BYTES_MAX};
-use crate::native::lock;
+use crate::lock::lock;
 
 /// Longer JSON is processed while another thread takes over the runtime's tasks.
 const INLINE_BYTES_MAX: usize = 256 << 10;

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 use crate::digest::digest;
 use crate::error::{Error, Result};
-use crate::native::lock;
+use crate::lock::lock;
 use crate::table::Address;
 
 /// The rejected attempts that a node remembers. The retry of a forgotten one is in doubt.

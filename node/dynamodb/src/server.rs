@@ -21,8 +21,9 @@ use crate::audit::is_write;
 use crate::call::{Call, Service, http_response};
 use crate::catalog::Catalog;
 use crate::error::{ACCESS_DENIED, Error, Result, SERIALIZATION, ensure, invalid};
+use crate::lock::lock;
 use crate::maintenance::{Maintenance, followers};
-use crate::native::{at, lock};
+use crate::native::at;
 use crate::operations::{self, Handler};
 use crate::retries::{Attempt, Rejections, WriteId};
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Result;
-use crate::native::lock;
+use crate::lock::lock;
 
 pub(super) const LEASE: Duration = Duration::from_secs(6);
 pub(super) const RENEW_EVERY: Duration = Duration::from_secs(1);

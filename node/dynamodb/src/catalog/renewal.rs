@@ -11,7 +11,8 @@ use super::lease::{self, ACKNOWLEDGMENT_LASTS, Host, LEASE, POLL_EVERY, RENEW_EV
 use super::rows::{self, Kind, address};
 use super::{CONFIRM_WITHIN, Catalog};
 use crate::error::{Error, Result};
-use crate::native::{Native, at, lock};
+use crate::lock::lock;
+use crate::native::{Native, at};
 use crate::table::Table;
 
 async fn version(native: &Native, level: Level) -> Result<(u64, Bytes)> {

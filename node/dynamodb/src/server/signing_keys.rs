@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256, Tag};
 
-use crate::native::lock;
+use crate::lock::lock;
 
 /// The access keys whose signing keys are kept, which limits their memory to about a megabyte. Beyond it, all are derived again.
 const ACCESS_KEYS_MAX: usize = 4096;

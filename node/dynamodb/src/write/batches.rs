@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use super::{Images, Mutation, sequence};
 use crate::error::{Error, Result, VALIDATION};
 use crate::limits::STREAM_ROW_RECORDS_MAX;
-use crate::native::{Native, lock};
+use crate::lock::lock;
+use crate::native::Native;
 
 /// A mutation with less time left is rejected, because the outcome of its batch would probably be unknown.
 const TIME_TO_COMMIT: Duration = Duration::from_secs(2);

@@ -18,7 +18,8 @@ use super::batches::Batches;
 use super::single::{commit_blindly, commit_by_swap};
 use super::{Images, Mutation, Returned, earlier, sequence};
 use crate::error::Result;
-use crate::native::{Native, lock};
+use crate::lock::lock;
+use crate::native::Native;
 use crate::table::Address;
 
 /// How long an item counts as busy after concurrent writes. They get their replies together, and the first client to return would
