@@ -20,7 +20,7 @@ pub(crate) struct Error {
     pub(crate) kind: &'static str,
     pub(crate) message: String,
     /// The nearest native reason, for the metrics and the audit log.
-    pub(crate) reason: &'static str,
+    pub(crate) reason: FailureKind,
     /// Whether a key has the wrong attributes or types. In a transaction, this is the reason of one item instead of the request's error.
     pub(crate) is_schema_mismatch: bool,
     /// The name and the JSON of a further member of the response.
@@ -65,7 +65,7 @@ pub(crate) use ensure;
 
 /// Returns `ok`, or the native reason of the error.
 pub(crate) fn outcome<T>(result: &Result<T>) -> &'static str {
-    result.as_ref().map_or_else(|it| it.reason, |_| "ok")
+    result.as_ref().map_or_else(|it| it.reason.name(), |_| "ok")
 }
 
 impl Error {
@@ -75,14 +75,21 @@ impl Error {
         Error {
             kind,
             message,
-            reason: "INVALID",
+            reason: Reason::Invalid.into(),
             is_schema_mismatch: false,
             detail: None,
         }
     }
 
-    pub(crate) fn because(self, reason: &'static str) -> Error {
-        Error { reason, ..self }
+    pub(crate) fn because(self, reason: impl Into<FailureKind>) -> Error {
+        Error {
+            reason: reason.into(),
+            ..self
+        }
+    }
+
+    pub(crate) fn has_reason(&self, reason: Reason) -> bool {
+        self.reason == FailureKind::from(reason)
     }
 
     pub(crate) fn of_schema(self) -> Error {
@@ -100,11 +107,11 @@ impl Error {
     }
 
     pub(crate) fn internal(message: impl Display) -> Error {
-        Error::new(INTERNAL, message.to_string()).because("INTERNAL")
+        Error::new(INTERNAL, message.to_string()).because(FailureKind::Internal)
     }
 
     pub(crate) fn throttled(message: &str) -> Error {
-        Error::new(THROTTLING, message).because("OVERLOADED")
+        Error::new(THROTTLING, message).because(Reason::Overloaded)
     }
 
     /// A request that ran out of time before it had changed anything.
@@ -113,27 +120,29 @@ impl Error {
             UNAVAILABLE,
             "The request timed out, and nothing was changed; try again",
         )
-        .because("DEADLINE_EXCEEDED")
+        .because(Reason::DeadlineExceeded)
     }
 
     /// The error of a retry that could not learn the outcome of the earlier attempts. `reason` says why.
-    pub(crate) fn earlier_attempt_unknown(reason: &'static str) -> Error {
+    pub(crate) fn earlier_attempt_unknown(reason: FailureKind) -> Error {
         let message = format!(
-            "An earlier attempt of this request may have been applied, and this attempt has failed ({reason}); read the data before you repeat the request"
+            "An earlier attempt of this request may have been applied, and this attempt has failed ({}); read the data before you repeat the request",
+            reason.name()
         );
         Error::new(INTERNAL, message).because(reason)
     }
 
-    pub(crate) fn transaction_in_progress(reason: &'static str) -> Error {
+    pub(crate) fn transaction_in_progress(reason: FailureKind) -> Error {
         let message = format!(
-            "A request with this client token may have been applied or may still be running ({reason}); retry with the same token"
+            "A request with this client token may have been applied or may still be running ({}); retry with the same token",
+            reason.name()
         );
         Error::new(IN_PROGRESS, message).because(reason)
     }
 
     pub(crate) fn trimmed() -> Error {
         let message = "The operation attempted to read past the oldest stream record in a shard.";
-        Error::new("TrimmedDataAccessException", message).because("CURSOR_TOO_OLD")
+        Error::new("TrimmedDataAccessException", message).because(FailureKind::CursorTooOld)
     }
 
     pub(crate) fn not_found() -> Error {
@@ -153,7 +162,7 @@ impl Error {
     }
 
     pub(crate) fn is_overloaded(&self) -> bool {
-        self.kind == THROTTLING && self.reason == "OVERLOADED"
+        self.kind == THROTTLING && self.has_reason(Reason::Overloaded)
     }
 
     pub(crate) fn may_have_applied(&self) -> bool {
@@ -209,7 +218,7 @@ impl Error {
     }
 
     pub(crate) fn transaction_conflict() -> Error {
-        Error::new(CONFLICT, "Transaction is ongoing for the item").because("CONTENDED")
+        Error::new(CONFLICT, "Transaction is ongoing for the item").because(Reason::Contended)
     }
 
     /// `object` has at least one member.
@@ -281,6 +290,6 @@ impl From<Failure> for Error {
             _ => &failure.message,
         };
         Error::new(kind, format!("{message} ({}{consequence})", failure.reason))
-            .because(failure.reason)
+            .because(failure.kind())
     }
 }

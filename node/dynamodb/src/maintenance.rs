@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
+use hansa_consistency::unstable::Reason;
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::{self, Level};
@@ -309,7 +310,7 @@ impl Maintenance {
         let DeletedTable { table, deleted_ms } = deleted;
         let is_last_run = now_ms >= deleted_ms + PURGE_AGAIN_AFTER.as_millis() as u64;
         match self.remove_data(&table).await {
-            Err(error) if error.reason == "UNKNOWN_KEYSPACE" => {}
+            Err(error) if error.has_reason(Reason::UnknownKeyspace) => {}
             removed => removed?,
         }
         if is_last_run {

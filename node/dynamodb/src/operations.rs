@@ -81,7 +81,7 @@ impl Handler {
     /// Charges and serves a request, and records its outcome. Returns the JSON of the response.
     pub(crate) async fn run<'a>(self, call: &'a Call<'a>, json: &'a [u8]) -> Result<Vec<u8>> {
         let charged = self.charge(call, json.len(), self.parsed_bytes(json)).await;
-        charged.inspect_err(|it| call.trail.end(it.reason))?;
+        charged.inspect_err(|it| call.trail.end(it.reason.name()))?;
         self.run_charged(call, json).await
     }
 

@@ -210,7 +210,7 @@ impl Service {
         let mut call = Call::begin(self, client, target, signature.region)?;
         // The signature covers the bytes that were sent, and the operation's size limit applies after decompression.
         let decoded = encoding::decode(&head.headers, body, handler, &call).await;
-        let decoded = decoded.inspect_err(|it| call.trail.end(it.reason))?;
+        let decoded = decoded.inspect_err(|it| call.trail.end(it.reason.name()))?;
         let json: &[u8] = &decoded;
         call.attempt = attempt.unwrap_or(Attempt::ONLY);
         call.id = attempt
@@ -219,7 +219,7 @@ impl Service {
         call.host = header(head, "host").unwrap_or_default();
         call.reads = self
             .read_options(head, headers)
-            .inspect_err(|it| call.trail.end(it.reason))?;
+            .inspect_err(|it| call.trail.end(it.reason.name()))?;
         let served = handler.run_charged(&call, json).await;
         self.add_session(&call, headers);
         served

@@ -23,6 +23,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::Write;
 use hansa_node::unstable::endpoint::{InternalRow, LocalNode};
 use serde_json::value::to_raw_value;
@@ -246,7 +247,7 @@ impl Mutation {
             .is_some_and(|it| !it.holds(old.as_ref().unwrap_or(&Item::new())))
         {
             let error = Error::new(CONDITION_FAILED, "The conditional request failed")
-                .because("CONDITION_FAILED");
+                .because(Reason::ConditionFailed);
             return Err(match old.filter(|_| self.reports_item) {
                 Some(item) => {
                     error.with("Item", serde_json::to_vec(&item).map_err(Error::internal)?)

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::Observed;
 use hansa_node::unstable::endpoint::{FailureKind, InternalPage, LocalNode};
 use hansa_proto::v1::ChangesRequest;
@@ -65,8 +66,9 @@ pub(crate) async fn watch_lease(node: LocalNode, keyspace: String, shard: Shard)
     loop {
         if let Err(error) = take_turn(&store, shard, began_ms).await {
             // These errors follow from an outage or from the topology, which have their own reports.
-            let is_expected =
-                error.is_temporary() || ["RESIDENCY", "UNKNOWN_KEYSPACE"].contains(&error.reason);
+            let is_expected = error.is_temporary()
+                || error.reason == FailureKind::Residency
+                || error.has_reason(Reason::UnknownKeyspace);
             if !is_expected && reported.replace(error.reason) != Some(error.reason) {
                 tracing::warn!(
                     keyspace = store.keyspace,

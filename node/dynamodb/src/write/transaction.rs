@@ -128,7 +128,7 @@ pub(crate) fn error_of(failure: Failure, tables: &[Arc<Table>]) -> Error {
         .filter(|it| *it < count)
         .collect();
     let error = Error::from(failure);
-    if error.reason != "CONTENDED" || error.may_have_applied() {
+    if !error.has_reason(Reason::Contended) || error.may_have_applied() {
         return error;
     }
     let result = |index| match locked.is_empty() || locked.contains(&index) {
@@ -261,7 +261,7 @@ impl Transaction {
     ) -> Result<(Outcome, ReplyHeader)> {
         let tables: Vec<_> = self.steps.iter().map(|it| Arc::clone(&it.table)).collect();
         let error = error_of(failure, &tables);
-        if error.reason != "CONTENDED" || error.may_have_applied() {
+        if !error.has_reason(Reason::Contended) || error.may_have_applied() {
             return Err(error);
         }
         if let Some(token) = &self.token
