@@ -4,7 +4,7 @@
 //! values that it keeps while it waits. A write is charged before it takes effect, so a rejection means that the attempt applied nothing.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hansa_node::unstable::endpoint::{BudgetPart, Charge, Client, LocalNode};
 
@@ -114,17 +114,31 @@ pub(crate) struct HeldValues {
     /// `None` for the endpoint's own work, which is not charged.
     memory: Option<Arc<Memory>>,
     copies: usize,
+    /// The end of the request's time.
+    deadline: Instant,
     /// The largest size of the values that has been charged.
     covered: Mutex<usize>,
 }
 
 impl HeldValues {
-    pub(crate) fn new(memory: Option<Arc<Memory>>, copies: usize) -> HeldValues {
+    pub(crate) fn new(memory: Option<Arc<Memory>>, copies: usize, deadline: Instant) -> HeldValues {
         HeldValues {
             memory,
             copies,
+            deadline,
             covered: Mutex::new(0),
         }
+    }
+
+    /// Charges values of this size, and returns them. If they do not fit, drops them, waits for their memory, and returns `None`. The
+    /// caller must then read them again.
+    pub(crate) async fn keep_or_wait<T>(&self, values: T, bytes: usize) -> Result<Option<T>> {
+        if self.try_cover(bytes) {
+            return Ok(Some(values));
+        }
+        drop(values);
+        self.wait_to_cover(bytes).await?;
+        Ok(None)
     }
 
     /// Charges values of this size without waiting. If that fails, drop the values and call [`HeldValues::wait_to_cover`].
@@ -139,9 +153,10 @@ impl HeldValues {
     }
 
     /// Waits for the memory for values of this size, for up to half of the request's remaining time.
-    pub(crate) async fn wait_to_cover(&self, bytes: usize, time_left: Duration) -> Result<()> {
+    pub(crate) async fn wait_to_cover(&self, bytes: usize) -> Result<()> {
         if let Some(memory) = &self.memory {
             memory.release(self.copies * std::mem::take(&mut *lock(&self.covered)));
+            let time_left = self.deadline.saturating_duration_since(Instant::now());
             let waiting = memory.wait_within(self.copies * bytes, time_left / 2);
             waiting.await?;
         }

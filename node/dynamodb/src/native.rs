@@ -437,7 +437,7 @@ impl Native {
             }
             let needed = Observed::total_bytes(&values);
             drop(values);
-            if let Err(error) = held.wait_to_cover(needed, self.time_left()).await {
+            if let Err(error) = held.wait_to_cover(needed).await {
                 return Ok((Err(error), header));
             }
         }
@@ -445,7 +445,7 @@ impl Native {
 
     /// Begins to charge the request for stored values, of which it holds this many copies.
     pub(crate) fn hold(&self, copies: usize) -> HeldValues {
-        HeldValues::new(self.memory.clone(), copies)
+        HeldValues::new(self.memory.clone(), copies, self.deadline)
     }
 
     /// Runs a transaction. Returns the values on which it took effect.

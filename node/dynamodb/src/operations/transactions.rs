@@ -115,11 +115,9 @@ async fn read_together(
         let read = native.transact(rows.clone(), 0, keep).await;
         let (values, header) = read.map_err(|it| error_of(it, tables))?;
         let bytes = Observed::total_bytes(&values);
-        if held.try_cover(bytes) {
+        if let Some(values) = held.keep_or_wait(values, bytes).await? {
             return Ok((values, header));
         }
-        drop(values);
-        held.wait_to_cover(bytes, native.time_left()).await?;
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::earlier::{SWAPS_MAX, request_id};
@@ -52,12 +51,10 @@ pub(super) async fn commit_by_swap(
             Some(version) => version,
             None => native.get(address, at(Level::Eventual)).await?,
         };
-        let bytes = version.value.as_ref().map_or(0, Bytes::len);
-        if !held.try_cover(bytes) {
-            drop(version);
-            held.wait_to_cover(bytes, native.time_left()).await?;
+        let bytes = version.bytes();
+        let Some(version) = held.keep_or_wait(version, bytes).await? else {
             continue;
-        }
+        };
         let applied = mutation.apply(version.value.as_ref());
         confirmed = match applied {
             Ok((_, Some(_))) if swaps == SWAPS_MAX || !is_alone() => return Ok(None),
