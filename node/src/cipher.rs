@@ -1,8 +1,6 @@
 //! The cipher and the hash function for all encryption and hash chains outside TLS. The cipher is defined in
 //! [`hansa_backup::cipher`], because backups also use it.
 
-use std::fmt::Write as _;
-
 use aws_lc_rs::digest::{SHA256, digest};
 pub use hansa_backup::cipher::{Cipher, NONCE_BYTES, Secret, TAG_BYTES, fresh_secret};
 
@@ -18,9 +16,9 @@ pub fn fingerprint(certificate: &[u8]) -> Option<String> {
 
 /// Encodes bytes as lower-case hexadecimal digits.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    let mut text = String::with_capacity(2 * bytes.len());
+    for digit in bytes.iter().flat_map(|it| [it >> 4, it & 0xf]) {
+        text.push(char::from(b"0123456789abcdef"[usize::from(digit)]));
+    }
+    text
 }
