@@ -30,6 +30,8 @@ use crate::retries::{Attempt, Rejections, WriteId};
 const LEVEL: &str = "x-hansa-level";
 const SESSION: &str = "x-hansa-session";
 const STALENESS: &str = "x-hansa-max-staleness-ms";
+const LEVEL_NAME: HeaderName = HeaderName::from_static(LEVEL);
+const SESSION_NAME: HeaderName = HeaderName::from_static(SESSION);
 const CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 
@@ -71,9 +73,9 @@ fn target(head: &Parts) -> &str {
         .unwrap_or_default()
 }
 
-fn add_header(headers: &mut HeaderMap, name: &'static str, ascii: String) {
-    if let Ok(value) = HeaderValue::try_from(ascii) {
-        headers.insert(name, value);
+fn add_token(headers: &mut HeaderMap, token: &[u8]) {
+    if let Ok(value) = HeaderValue::try_from(BASE64_STANDARD.encode(token)) {
+        headers.insert(SESSION_NAME, value);
     }
 }
 
@@ -252,11 +254,7 @@ impl Service {
             if let Err(failure) = &joined
                 && !failure.session_token.is_empty()
             {
-                add_header(
-                    response,
-                    SESSION,
-                    BASE64_STANDARD.encode(&failure.session_token),
-                );
+                add_token(response, &failure.session_token);
             }
             options.session_token = joined?;
         }
@@ -265,25 +263,23 @@ impl Service {
 
     /// Reports the weakest level that was served, and the session token after the request.
     fn add_session(&self, call: &Call<'_>, headers: &mut HeaderMap) {
-        let (levels, mut tokens): (Vec<Level>, Vec<_>) = lock(&call.served).drain(..).unzip();
-        let Some(level) = levels
-            .into_iter()
-            .min_by_key(|it| (*it == Level::Strong, *it == Level::Regional))
+        let served = std::mem::take(&mut *lock(&call.served));
+        let levels = served.iter().map(|it| it.0);
+        let Some(level) = levels.min_by_key(|it| (*it == Level::Strong, *it == Level::Regional))
         else {
             return;
         };
-        headers.insert(LEVEL, HeaderValue::from_static(level_name(level)));
+        headers.insert(LEVEL_NAME, HeaderValue::from_static(level_name(level)));
         // Writes and consistent reads run without the request's token, because a quorum decides them.
-        if matches!(level, Level::Strong | Level::Regional) && !call.reads.session_token.is_empty()
-        {
-            tokens.push(call.reads.session_token.clone());
+        let given = &call.reads.session_token;
+        let adds_given = matches!(level, Level::Strong | Level::Regional) && !given.is_empty();
+        if !adds_given && let [(_, only)] = &served[..] {
+            return add_token(headers, only);
         }
-        let token = match &tokens[..] {
-            [only] => Ok(only.clone()),
-            several => self.node.join_sessions(several),
-        };
-        match token {
-            Ok(token) => add_header(headers, SESSION, BASE64_STANDARD.encode(token)),
+        let tokens = served.into_iter().map(|it| it.1);
+        let tokens: Vec<Bytes> = tokens.chain(adds_given.then(|| given.clone())).collect();
+        match self.node.join_sessions(&tokens) {
+            Ok(token) => add_token(headers, &token),
             Err(failure) => tracing::warn!(
                 error = failure.message,
                 "cannot combine the session tokens of a DynamoDB request"

@@ -1,6 +1,5 @@
 //! AWS Signature Version 4 in the `Authorization` header, as "Create a signed AWS API request" in the IAM user guide defines it.
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -16,6 +15,9 @@ use crate::error::{Error, Result, ensure};
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const SKEW_MAX_S: i64 = 15 * 60;
 const REGION_BYTES_MAX: usize = 64;
+
+/// The initial capacity for a canonical request. It fits the headers that the AWS SDKs sign.
+const CANONICAL_REQUEST_BYTES: usize = 512;
 
 static SIGNING_KEYS: SigningKeys = SigningKeys::new();
 
@@ -38,6 +40,14 @@ fn wrong(message: impl Into<String>) -> Error {
 
 /// Parses a time such as `20260131T120000Z`.
 fn unix_time(text: &str) -> Option<i64> {
+    let fits = |(at, byte): (usize, u8)| match at {
+        8 => byte == b'T',
+        15 => byte == b'Z',
+        _ => byte.is_ascii_digit(),
+    };
+    if text.len() != 16 || !text.bytes().enumerate().all(fits) {
+        return None;
+    }
     let pair = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
     let date = Date::from_calendar_date(
         text.get(..4)?.parse().ok()?,
@@ -45,12 +55,8 @@ fn unix_time(text: &str) -> Option<i64> {
         pair(6)?,
     )
     .ok()?;
-    let time = date
-        .with_hms(pair(9)?, pair(11)?, pair(13)?)
-        .ok()?
-        .assume_utc()
-        .unix_timestamp();
-    (basic_format(time) == text).then_some(time)
+    let time = date.with_hms(pair(9)?, pair(11)?, pair(13)?).ok()?;
+    Some(time.assume_utc().unix_timestamp())
 }
 
 fn basic_format(unix_time: i64) -> String {
@@ -92,16 +98,19 @@ impl<'a> Signature<'a> {
                 "Request is missing Authentication Token",
             )
         })?;
-        let parameter = |name: &str| {
-            let value = parameters
-                .split(',')
-                .flat_map(|it| it.split(' '))
-                .find_map(|it| it.strip_prefix(name)?.strip_prefix('='));
-            value.ok_or_else(|| {
-                incomplete(format!("Authorization header requires '{name}' parameter."))
-            })
-        };
-        let (key_id, scope) = parameter("Credential")?.split_once('/').unwrap_or_default();
+        let (mut credential, mut signed_headers, mut signature) = (None, None, None);
+        for parameter in parameters.split(',').flat_map(|it| it.split(' ')) {
+            match parameter.split_once('=') {
+                Some(("Credential", value)) => credential = credential.or(Some(value)),
+                Some(("SignedHeaders", value)) => signed_headers = signed_headers.or(Some(value)),
+                Some(("Signature", value)) => signature = signature.or(Some(value)),
+                _ => {}
+            }
+        }
+        let missing =
+            |name: &str| incomplete(format!("Authorization header requires '{name}' parameter."));
+        let credential = credential.ok_or_else(|| missing("Credential"))?;
+        let (key_id, scope) = credential.split_once('/').unwrap_or_default();
         ensure!(
             scope.split('/').count() == 4,
             incomplete(
@@ -118,8 +127,8 @@ impl<'a> Signature<'a> {
             key_id,
             region,
             scope,
-            signed_headers: parameter("SignedHeaders")?,
-            signature: parameter("Signature")?,
+            signed_headers: signed_headers.ok_or_else(|| missing("SignedHeaders"))?,
+            signature: signature.ok_or_else(|| missing("Signature"))?,
         })
     }
 
@@ -163,11 +172,8 @@ impl<'a> Signature<'a> {
     ) -> Result<()> {
         self.check_headers(head, now)?;
         let date = header(head, "x-amz-date").unwrap_or_default();
-        let text = format!(
-            "{ALGORITHM}\n{date}\n{}\n{}",
-            self.scope,
-            sha256(self.canonical_request(head, body).as_bytes())
-        );
+        let request = sha256(self.canonical_request(head, body).as_bytes());
+        let text = [ALGORITHM, date, self.scope, request.as_str()].join("\n");
         let is_expected = |expected: &[u8]| {
             verify_slices_are_equal(hex(expected).as_bytes(), self.signature.as_bytes()).is_ok()
         };
@@ -181,42 +187,48 @@ impl<'a> Signature<'a> {
     }
 
     fn canonical_request(&self, head: &Parts, body: &[u8]) -> String {
-        let mut query: Vec<_> = head
-            .uri
-            .query()
-            .unwrap_or_default()
-            .split_terminator('&')
-            .map(|it| it.split_once('=').unwrap_or((it, "")))
-            .collect();
-        query.sort_unstable();
-        let query: Vec<String> = query
-            .iter()
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
-        let mut text = format!(
-            "{}\n{}\n{}\n",
-            head.method,
-            head.uri.path().replace('%', "%25"),
-            query.join("&")
-        );
+        let mut text = String::with_capacity(CANONICAL_REQUEST_BYTES);
+        let path = head.uri.path().replace('%', "%25");
+        text.extend([head.method.as_str(), "\n", path.as_str(), "\n"]);
+        push_query(&mut text, head.uri.query().unwrap_or_default());
+        text.push('\n');
         for name in self.signed_headers.split(';') {
-            let mut values: Vec<_> = head
-                .headers
-                .get_all(name)
-                .iter()
-                .map(|it| String::from_utf8_lossy(it.as_bytes()))
-                .collect();
-            if values.is_empty() {
-                values.extend(header(head, name).map(Cow::Borrowed));
-            }
-            let values: Vec<String> = values
-                .iter()
-                .map(|it| it.split_ascii_whitespace().collect::<Vec<_>>().join(" "))
-                .collect();
-            text += &format!("{name}:{}\n", values.join(","));
+            push_header(&mut text, head, name);
         }
-        format!("{text}\n{}\n{}", self.signed_headers, sha256(body))
+        text.extend(["\n", self.signed_headers, "\n", sha256(body).as_str()]);
+        text
     }
+}
+
+/// Appends the canonical form of a query string.
+fn push_query(text: &mut String, query: &str) {
+    let mut parameters: Vec<_> = query
+        .split_terminator('&')
+        .map(|it| it.split_once('=').unwrap_or((it, "")))
+        .collect();
+    parameters.sort_unstable();
+    for (at, (name, value)) in parameters.into_iter().enumerate() {
+        text.extend([if at == 0 { "" } else { "&" }, name, "=", value]);
+    }
+}
+
+/// Appends the canonical line of a header.
+fn push_header(text: &mut String, head: &Parts, name: &str) {
+    text.extend([name, ":"]);
+    let mut values = head.headers.get_all(name).iter().peekable();
+    if values.peek().is_none() {
+        text.push_str(header(head, name).unwrap_or_default());
+    }
+    for (at, value) in values.enumerate() {
+        if at > 0 {
+            text.push(',');
+        }
+        let value = String::from_utf8_lossy(value.as_bytes());
+        for (at, word) in value.split_ascii_whitespace().enumerate() {
+            text.extend([if at == 0 { "" } else { " " }, word]);
+        }
+    }
+    text.push('\n');
 }
 
 /// Accepts a date that fits either of the cluster's times, because either can be right. The SDKs recognize these errors, and then correct
@@ -250,7 +262,39 @@ fn check_time(date: &str, [now, later]: [i64; 2]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{basic_format, check_time, date_header};
+    use super::{Signature, basic_format, check_time, date_header, sha256, unix_time};
+
+    #[test]
+    fn signature_date_must_have_the_basic_format() {
+        assert_eq!(unix_time("19941106T084937Z"), Some(784_111_777));
+        for wrong in [
+            "",
+            "19941106T084937",
+            "19941106T084937ZZ",
+            "19941106 084937Z",
+            "199411+6T084937Z",
+            "19941131T084937Z",
+        ] {
+            assert_eq!(unix_time(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn canonical_request_normalizes_the_query_and_the_headers() {
+        let authorization = "AWS4-HMAC-SHA256 Credential=id/19941106/eu/dynamodb/aws4_request, SignedHeaders=a;b;host,Signature=0";
+        let request = http::Request::post("http://node:8000/a%20b?z=1&y")
+            .header("authorization", authorization)
+            .header("a", " one   two ")
+            .header("a", "three");
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        let signature = Signature::parse(&head).unwrap();
+        assert_eq!((signature.key_id, signature.region), ("id", "eu"));
+        let start = "POST\n/a%2520b\ny=&z=1\na:one two,three\nb:\nhost:node:8000\n\na;b;host";
+        assert_eq!(
+            signature.canonical_request(&head, b"{}"),
+            format!("{start}\n{}", sha256(b"{}"))
+        );
+    }
 
     #[test]
     fn signature_date_must_be_close_to_one_of_the_two_times() {
