@@ -20,7 +20,7 @@ use crate::expression::{Names, check_styles};
 use crate::item::{self, Item};
 use crate::limits::{BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
 use crate::parsing::{Deferred, Entries, List};
-use crate::table::Address;
+use crate::table::{Address, Table};
 use crate::write::{Change, Mutation};
 
 #[derive(Deserialize)]
@@ -195,13 +195,8 @@ pub(super) async fn get(call: &Call<'_>, batch: Batch<Deferred<GetRequest>>) -> 
         .with("ConsumedCapacity", consumed.by_table()))
 }
 
-pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Response> {
-    let (requests, mut check) = (
-        by_table(batch.request_items, "BatchWriteItem")?,
-        Constraints::default(),
-    );
-    let mut consumed = Consumed::new(&mut check, &batch.return_consumed_capacity);
-    let wants_collections = wants_collections(&mut check, &batch.return_item_collection_metrics);
+/// Checks the number of writes. `check` has the violations of the other parameters.
+fn check_writes(requests: &BTreeMap<String, Writes>, mut check: Constraints) -> Result<()> {
     if let Some((name, writes)) = requests
         .iter()
         .find(|it| !(1..=BATCH_WRITES_MAX).contains(&it.1.length))
@@ -218,42 +213,29 @@ pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Respo
         requests.values().map(|it| it.length).sum::<usize>() <= BATCH_WRITES_MAX,
         invalid("Too many items requested for the BatchWriteItem call")
     );
-    let (mut mutations, mut names) = (Vec::new(), Vec::new());
-    for (name, writes) in requests {
-        let table = call.table(Some(&name), true).await?;
-        for write in writes.members {
-            let write = write.decode()?;
-            let (given, change) = match (
-                write.put_request.map(|it| it.item),
-                write.delete_request.map(|it| it.key),
-            ) {
-                (Some(Some(item)), None) => (item, Change::Put),
-                (None, Some(Some(key))) => (key, Change::Delete),
-                _ => {
-                    return Err(invalid(
-                        "A WriteRequest must have either a PutRequest with an Item, or a DeleteRequest with a Key",
-                    ));
-                }
-            };
-            let mut mutation = Mutation::new(Arc::clone(&table), given, change, None)?;
-            mutation.needs_old = consumed.is_wanted;
-            mutation.id = call.id.map(|it| it.of_item(&mutation.address));
-            mutations.push(Arc::new(mutation));
-            names.push(name.clone());
-        }
+    Ok(())
+}
+
+impl BatchWrite {
+    fn into_mutation(self, table: Arc<Table>) -> Result<Mutation> {
+        let (given, change) = match (
+            self.put_request.map(|it| it.item),
+            self.delete_request.map(|it| it.key),
+        ) {
+            (Some(Some(item)), None) => (item, Change::Put),
+            (None, Some(Some(key))) => (key, Change::Delete),
+            _ => {
+                return Err(invalid(
+                    "A WriteRequest must have either a PutRequest with an Item, or a DeleteRequest with a Key",
+                ));
+            }
+        };
+        Mutation::new(table, given, change, None)
     }
-    check_distinct(mutations.iter().map(|it| &it.address), DUPLICATES)?;
-    let admissions: Vec<_> = mutations
-        .iter()
-        .map(|it| writes::admit(call, it, false))
-        .collect();
-    check_progress(&admissions)?;
-    let commits: Vec<_> = admissions
-        .into_iter()
-        .zip(&mutations)
-        .map(|(admitted, it)| writes::commit(call, admitted, it))
-        .collect();
-    let results = join_all(commits).await;
+}
+
+/// Fails unless the writes with errors can be returned as unprocessed.
+fn check_commits<T>(call: &Call<'_>, results: &[Result<T>]) -> Result<()> {
     // An unprocessed write is sent again as a new request. One that may have been applied needs a retry of this request instead.
     let is_in_doubt =
         |it: &&Error| it.may_have_applied() || (call.attempt.is_in_doubt && it.is_temporary());
@@ -266,15 +248,13 @@ pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Respo
     }
     // An error would hide the writes that were applied. The retry of an unprocessed write reports its error.
     if results.iter().all(Result::is_err) {
-        check_progress(&results)?;
+        check_progress(results)?;
     }
-    let mut unprocessed = BTreeMap::<String, Vec<&Mutation>>::new();
-    for ((mutation, name), result) in mutations.iter().zip(names).zip(results) {
-        match result {
-            Ok(images) => consumed.write(&mutation.table, &images)?,
-            Err(_) => unprocessed.entry(name).or_default().push(mutation),
-        }
-    }
+    Ok(())
+}
+
+/// A response with the requests that repeat these writes.
+fn unprocessed_items(unprocessed: BTreeMap<String, Vec<&Mutation>>) -> Response {
     let mut response = Response::default();
     response.begin_object("UnprocessedItems");
     for (name, mutations) in unprocessed {
@@ -293,6 +273,49 @@ pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Respo
         response.end_list();
     }
     response.end_object();
+    response
+}
+
+pub(super) async fn write(call: &Call<'_>, batch: Batch<Writes>) -> Result<Response> {
+    let (requests, mut check) = (
+        by_table(batch.request_items, "BatchWriteItem")?,
+        Constraints::default(),
+    );
+    let mut consumed = Consumed::new(&mut check, &batch.return_consumed_capacity);
+    let wants_collections = wants_collections(&mut check, &batch.return_item_collection_metrics);
+    check_writes(&requests, check)?;
+    let (mut mutations, mut names) = (Vec::new(), Vec::new());
+    for (name, writes) in requests {
+        let table = call.table(Some(&name), true).await?;
+        for write in writes.members {
+            let mut mutation = write.decode()?.into_mutation(Arc::clone(&table))?;
+            mutation.needs_old = consumed.is_wanted;
+            mutation.id = call.id.map(|it| it.of_item(&mutation.address));
+            mutations.push(Arc::new(mutation));
+            names.push(name.clone());
+        }
+    }
+    check_distinct(mutations.iter().map(|it| &it.address), DUPLICATES)?;
+    let admissions: Vec<_> = mutations
+        .iter()
+        .map(|it| writes::admit(call, it, false))
+        .collect();
+    check_progress(&admissions)?;
+    let commits: Vec<_> = admissions
+        .into_iter()
+        .zip(&mutations)
+        .map(|(admitted, it)| writes::commit(call, admitted, it))
+        .collect();
+    let results = join_all(commits).await;
+    check_commits(call, &results)?;
+    let mut unprocessed = BTreeMap::<String, Vec<&Mutation>>::new();
+    for ((mutation, name), result) in mutations.iter().zip(names).zip(results) {
+        match result {
+            Ok(images) => consumed.write(&mutation.table, &images)?,
+            Err(_) => unprocessed.entry(name).or_default().push(mutation),
+        }
+    }
+    let response = unprocessed_items(unprocessed);
     let keys = mutations.iter().map(|it| (&*it.table, &it.key));
     Ok(response.with("ConsumedCapacity", consumed.by_table()).with(
         "ItemCollectionMetrics",

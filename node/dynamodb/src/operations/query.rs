@@ -277,6 +277,33 @@ impl<'a> Source<'a> {
     }
 }
 
+/// Checks that a query's filter uses only projected attributes that are not keys.
+fn check_filter(source: Source<'_>, filter: &Condition, filter_name: &str) -> Result<()> {
+    for name in filter.paths().into_iter().map(|it| &it.attribute) {
+        ensure!(
+            !source.keys().has(name),
+            invalid(format!(
+                "{filter_name} can only contain non-primary key attributes: Primary key attribute: {name}"
+            ))
+        );
+    }
+    if let Some(index) = source.index {
+        let filtered = filter.paths().into_iter().map(|it| &*it.attribute);
+        let missing = Vec::from_iter(BTreeSet::from_iter(
+            filtered.filter(|it| !source.table.is_projected(index, it)),
+        ));
+        ensure!(
+            missing.is_empty(),
+            invalid_parameter(format!(
+                "Secondary index {} does not project one or more filter attributes: [{}]",
+                index.name,
+                missing.join(", ")
+            ))
+        );
+    }
+    Ok(())
+}
+
 pub(super) async fn query(call: &Call<'_>, request: PageRequest) -> Result<Response> {
     let filter_name = if request.query_filter.is_some() {
         "QueryFilter"
@@ -290,36 +317,8 @@ pub(super) async fn query(call: &Call<'_>, request: PageRequest) -> Result<Respo
     let table = table_of(call, &options).await?;
     let source = Source::new(&table, &options)?;
     let range = terms.resolve(source.keys())?;
-    for name in options
-        .filter
-        .iter()
-        .flat_map(Condition::paths)
-        .map(|it| &it.attribute)
-    {
-        ensure!(
-            !source.keys().has(name),
-            invalid(format!(
-                "{filter_name} can only contain non-primary key attributes: Primary key attribute: {name}"
-            ))
-        );
-    }
-    if let Some(index) = source.index {
-        let filtered = options
-            .filter
-            .iter()
-            .flat_map(Condition::paths)
-            .map(|it| &*it.attribute);
-        let missing = Vec::from_iter(BTreeSet::from_iter(
-            filtered.filter(|it| !table.is_projected(index, it)),
-        ));
-        ensure!(
-            missing.is_empty(),
-            invalid_parameter(format!(
-                "Secondary index {} does not project one or more filter attributes: [{}]",
-                index.name,
-                missing.join(", ")
-            ))
-        );
+    if let Some(filter) = &options.filter {
+        check_filter(source, filter, filter_name)?;
     }
     let mut start = None;
     if let Some(key) = &options.start {

@@ -251,21 +251,12 @@ fn check_writes(items: &[Deferred<Write>], needs_digest: bool) -> Result<Checked
     })
 }
 
-pub(super) async fn write(
+/// Looks up the tables of the items. Returns the step of each item, and the permissions that it needs.
+async fn steps_of(
     call: &Call<'_>,
-    mut request: Request<Deferred<Write>>,
-) -> Result<Response> {
-    let (items, mut consumed, wants_collections) = request.take_items()?;
-    // The ID of a request without a token is longer than any token.
-    let token = request
-        .client_request_token
-        .or_else(|| call.id.map(|it| format!("{:040x}", it.digest)));
-    let CheckedWrites {
-        digest,
-        bytes,
-        kept,
-    } = check_writes(&items, token.is_some())?;
-    let claimant = digest.map(|it| Claimant::new(&call.service.node, it, call.attempt));
+    items: Vec<Deferred<Write>>,
+    kept: Vec<Option<writes::ParsedWrite>>,
+) -> Result<(Vec<Step>, Vec<Vec<Verb>>)> {
     let (mut steps, mut permissions) = (Vec::new(), Vec::new());
     for ((item, kept), number) in items.into_iter().zip(kept).zip(1..) {
         let (write, rebuild) = match kept {
@@ -288,7 +279,25 @@ pub(super) async fn write(
             Err(error) => return Err(error),
         }
     }
-    let steps = unless_canceled(steps)?;
+    Ok((unless_canceled(steps)?, permissions))
+}
+
+pub(super) async fn write(
+    call: &Call<'_>,
+    mut request: Request<Deferred<Write>>,
+) -> Result<Response> {
+    let (items, mut consumed, wants_collections) = request.take_items()?;
+    // The ID of a request without a token is longer than any token.
+    let token = request
+        .client_request_token
+        .or_else(|| call.id.map(|it| format!("{:040x}", it.digest)));
+    let CheckedWrites {
+        digest,
+        bytes,
+        kept,
+    } = check_writes(&items, token.is_some())?;
+    let claimant = digest.map(|it| Claimant::new(&call.service.node, it, call.attempt));
+    let (steps, permissions) = steps_of(call, items, kept).await?;
     check_distinct(steps.iter().map(|it| &it.address), DUPLICATES)?;
     let tables: Vec<_> = steps.iter().map(|it| Arc::clone(&it.table)).collect();
     let admitted = admit_all(call, tables.iter().map(|it| &**it).zip(permissions))?;

@@ -270,27 +270,7 @@ impl TableRequest {
                 &["B", "N", "S"],
             );
         }
-        members("localSecondaryIndexes", &self.local_secondary_indexes)
-            .for_each(|(at, it)| it.check_new(&mut check, &at, 2));
-        members("globalSecondaryIndexes", &self.global_secondary_indexes)
-            .for_each(|(at, it)| it.check_new(&mut check, &at, 8));
-        for (at, action) in members(
-            "globalSecondaryIndexUpdates",
-            &self.global_secondary_index_updates,
-        ) {
-            action
-                .create
-                .iter()
-                .for_each(|it| it.check_new(&mut check, &format!("{at}create."), 8));
-            action
-                .update
-                .iter()
-                .for_each(|it| it.check(&mut check, &format!("{at}update.")));
-            action
-                .delete
-                .iter()
-                .for_each(|it| it.check(&mut check, &format!("{at}delete.")));
-        }
+        self.check_indexes(&mut check);
         check.list("replicaUpdates", &self.replica_updates, 1..=LIST_MAX);
         check.one_of(
             "multiRegionConsistency",
@@ -317,6 +297,35 @@ impl TableRequest {
             );
         }
         check.finish()?;
+        self.check_supported()
+    }
+
+    fn check_indexes(&self, check: &mut Constraints) {
+        members("localSecondaryIndexes", &self.local_secondary_indexes)
+            .for_each(|(at, it)| it.check_new(check, &at, 2));
+        members("globalSecondaryIndexes", &self.global_secondary_indexes)
+            .for_each(|(at, it)| it.check_new(check, &at, 8));
+        for (at, action) in members(
+            "globalSecondaryIndexUpdates",
+            &self.global_secondary_index_updates,
+        ) {
+            action
+                .create
+                .iter()
+                .for_each(|it| it.check_new(check, &format!("{at}create."), 8));
+            action
+                .update
+                .iter()
+                .for_each(|it| it.check(check, &format!("{at}update.")));
+            action
+                .delete
+                .iter()
+                .for_each(|it| it.check(check, &format!("{at}delete.")));
+        }
+    }
+
+    /// Rejects the features that Hansa does not have.
+    fn check_supported(&self) -> Result<()> {
         let uses_kms = self
             .encryption
             .as_ref()

@@ -239,6 +239,36 @@ fn apply_stream(table: &mut Table, given: &StreamSpecification, node: &LocalNode
     Ok(())
 }
 
+/// The attributes that an index projects besides the keys, or `None` if it projects all.
+fn included_attributes(request: &IndexRequest) -> Result<Option<Vec<String>>> {
+    let included = match request
+        .projection
+        .as_ref()
+        .and_then(|it| Some((it.projection_type.as_deref()?, &it.non_key_attributes)))
+    {
+        None => return Err(invalid_parameter("Unknown ProjectionType: null")),
+        Some(("INCLUDE", Some(listed))) => {
+            ensure!(
+                BTreeSet::from_iter(listed).len() == listed.len(),
+                invalid_parameter("Duplicate element in NonKeyAttributes")
+            );
+            Some(listed.clone())
+        }
+        Some(("INCLUDE", None)) => {
+            return Err(invalid_parameter(
+                "ProjectionType is INCLUDE, but NonKeyAttributes is not specified",
+            ));
+        }
+        Some((kind, Some(_))) => {
+            return Err(invalid_parameter(format!(
+                "ProjectionType is {kind}, but NonKeyAttributes is specified"
+            )));
+        }
+        Some((kind, None)) => (kind == "KEYS_ONLY").then(Vec::new),
+    };
+    Ok(included)
+}
+
 pub(super) fn add_index(
     table: &mut Table,
     request: &IndexRequest,
@@ -273,31 +303,7 @@ pub(super) fn add_index(
             ))
         );
     }
-    let included = match request
-        .projection
-        .as_ref()
-        .and_then(|it| Some((it.projection_type.as_deref()?, &it.non_key_attributes)))
-    {
-        None => return Err(invalid_parameter("Unknown ProjectionType: null")),
-        Some(("INCLUDE", Some(listed))) => {
-            ensure!(
-                BTreeSet::from_iter(listed).len() == listed.len(),
-                invalid_parameter("Duplicate element in NonKeyAttributes")
-            );
-            Some(listed.clone())
-        }
-        Some(("INCLUDE", None)) => {
-            return Err(invalid_parameter(
-                "ProjectionType is INCLUDE, but NonKeyAttributes is not specified",
-            ));
-        }
-        Some((kind, Some(_))) => {
-            return Err(invalid_parameter(format!(
-                "ProjectionType is {kind}, but NonKeyAttributes is specified"
-            )));
-        }
-        Some((kind, None)) => (kind == "KEYS_ONLY").then(Vec::new),
-    };
+    let included = included_attributes(request)?;
     let mut capacity = Capacity::default();
     capacity.apply(&request.throughput);
     let native_name = format!("{}{:08x}", table.index_prefix(), rand::random::<u32>());

@@ -159,11 +159,7 @@ pub(in crate::operations) async fn update_table(
     describe::changed(call, call.edit("update_table", &table, &change).await?).await
 }
 
-fn update_indexes(
-    table: &mut Table,
-    actions: &[Action<IndexRequest>],
-    attributes: &Attributes,
-) -> Result<()> {
+fn check_not_redefined(table: &Table, attributes: &Attributes) -> Result<()> {
     for known in table.key_attributes() {
         let is_redefined = attributes
             .0
@@ -177,6 +173,15 @@ fn update_indexes(
             ))
         );
     }
+    Ok(())
+}
+
+fn update_indexes(
+    table: &mut Table,
+    actions: &[Action<IndexRequest>],
+    attributes: &Attributes,
+) -> Result<()> {
+    check_not_redefined(table, attributes)?;
     let (mut named, mut created_or_deleted) = (BTreeSet::new(), 0);
     for action in actions {
         let ((Some(request), None, None)
