@@ -3,7 +3,7 @@
 //! The node records each item that is admitted, and each change of a definition. A request's [`Trail`] records the rest: descriptions,
 //! lists, and the requests that fail before they get that far.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::{AuditSubject, Client, LocalNode};
@@ -102,10 +102,18 @@ impl Operation {
 
 /// A table that a request has named.
 struct NamedTable {
-    name: String,
-    /// `None` if the table was not found.
-    keyspace: Option<String>,
+    /// The table, or only its name if it was not found.
+    lookup: Result<Arc<Table>, String>,
     is_recorded: bool,
+}
+
+impl NamedTable {
+    fn name(&self) -> &str {
+        match &self.lookup {
+            Ok(table) => &table.name,
+            Err(name) => name,
+        }
+    }
 }
 
 /// The audit record of one request. Dropping it counts the request for each table for which the node has not recorded it.
@@ -128,13 +136,12 @@ impl<'a> Trail<'a> {
         }
     }
 
-    /// Notes that the request names a table. `name` must be validated, and `keyspace` is `None` if the table was not found.
-    pub(crate) fn note(&self, name: &str, keyspace: Option<&str>) {
+    /// Notes that the request names a table. `name` must be validated.
+    pub(crate) fn note(&self, name: &str, found: Option<&Arc<Table>>) {
         let mut tables = lock(&self.tables);
-        if tables.iter().all(|it| it.name != name) {
+        if tables.iter().all(|it| it.name() != name) {
             tables.push(NamedTable {
-                name: name.to_owned(),
-                keyspace: keyspace.map(str::to_owned),
+                lookup: found.cloned().ok_or_else(|| name.to_owned()),
                 is_recorded: false,
             });
         }
@@ -143,13 +150,12 @@ impl<'a> Trail<'a> {
     /// Leaves the record for a table to the node, and returns the subject of that record.
     pub(crate) fn delegate(&self, table: &Table) -> AuditSubject {
         let mut tables = lock(&self.tables);
-        let named = tables.iter_mut().find(|it| it.name == table.name);
-        let is_missing = named.as_ref().is_none_or(|it| it.keyspace.is_none());
+        let named = tables.iter_mut().find(|it| it.name() == table.name);
+        let is_missing = named.as_ref().is_none_or(|it| it.lookup.is_err());
         match named {
             Some(named) => named.is_recorded = true,
             None => tables.push(NamedTable {
-                name: table.name.clone(),
-                keyspace: None,
+                lookup: Err(table.name.clone()),
                 is_recorded: true,
             }),
         }
@@ -172,8 +178,8 @@ impl Drop for Trail<'_> {
                 .audit(&self.client, command, None, &subject, outcome);
         }
         for table in tables.iter().filter(|it| !it.is_recorded) {
-            let keyspace = table.keyspace.as_deref();
-            let subject = AuditSubject::of_table(operation, &table.name, keyspace.is_none());
+            let keyspace = table.lookup.as_ref().ok().map(|it| it.keyspace.as_str());
+            let subject = AuditSubject::of_table(operation, table.name(), keyspace.is_none());
             self.node
                 .audit(&self.client, command, keyspace, &subject, outcome);
         }

@@ -140,8 +140,7 @@ impl<'a> Call<'a> {
         found: Result<Arc<Table>>,
         is_consistent: bool,
     ) -> Result<Arc<Table>> {
-        self.trail
-            .note(name, found.as_ref().ok().map(|it| it.keyspace.as_str()));
+        self.trail.note(name, found.as_ref().ok());
         let (table, operation) = (found?, self.trail.operation);
         if self.is_visible(&table) {
             return Ok(table);
