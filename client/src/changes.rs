@@ -222,8 +222,8 @@ impl Changes {
 
     /// Sets whether the stream reports a change when a value's time to live expires.
     ///
-    /// To track expirations, the node scans the keyspace once. It rejects the request if more than
-    /// one million rows have a time to live. With this option, a cursor may become too old to
+    /// To track expirations, the node scans the keyspace. It repeats the scan if too many rows have
+    /// a time to live to track them all at once. With this option, a cursor may become too old to
     /// resume after ten minutes.
     pub fn ends(mut self, enabled: bool) -> Changes {
         self.request.ends = enabled;

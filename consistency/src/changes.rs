@@ -66,7 +66,6 @@ use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::gap::Gap;
 use crate::key::{ENDPOINT_KEY_PREFIX, RegionId, Row, ShardId};
-use crate::limits::ENDS_MAX;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::{Change, Entry, Record};
@@ -286,8 +285,10 @@ pub enum ChangesError {
         /// The time from which the change history is complete.
         oldest: Hlc,
     },
-    /// More rows have a time to live than the in-memory index can hold.
-    #[error("cannot report expirations because more than {ENDS_MAX} rows have a time to live")]
+    /// The index of expiry times has a size limit, and lacks the expiries after the cursor. An index from [`Ends::find`] has no limit.
+    #[error(
+        "cannot report expirations because the index of expiry times does not cover the cursor"
+    )]
     TooManyEnds,
     /// A record cannot be read.
     #[error(transparent)]

@@ -209,8 +209,8 @@ pub const HISTORY_LEAST_MS: u64 = 5000;
 /// The least size assumed for a history entry whose actual size is unknown after a restart, in bytes.
 pub const HISTORY_ENTRY_BYTES: u64 = 256;
 
-/// The maximum number of rows with a time to live in a keyspace whose change streams report expiries. Each row takes
-/// about 200 bytes of memory.
+/// Unused, and kept because it was released. Change streams report the expiries of any number of rows.
+#[doc(hidden)]
 pub const ENDS_MAX: usize = 1_000_000;
 
 /// The lag of the *stable timestamp* beyond which a change stream names the nodes that hold it back, in milliseconds. The stable

@@ -1357,6 +1357,8 @@ rules! {
     SharedEntryAmongNeighbors: Script("puts_share_an_entry_only_at_the_sole_replica_of_a_region");
     /// The puts of a batch write that share a log entry get the same timestamp and etag.
     SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
+    /// A change stream reads past the last time for which its index of expiry times is complete, and omits the later expiries.
+    ExpiriesPassHorizon: Script("a_stream_reports_the_expiries_beyond_a_full_index");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

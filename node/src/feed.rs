@@ -9,22 +9,23 @@
 //! Calls that request expiry events (*ends*) use a separate feed, which tracks the rows that have a time to live. The internal
 //! rows of endpoints also have a feed of their own, so a client's call never gets a page that contains them.
 
+mod ends;
 mod waiters;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLockReadGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
 use hansa_consistency::changes::{CachedPages, ChangesError, Cursor, Ends, Filter, Page, Tail};
-use hansa_consistency::key::ShardId;
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Reason, Refusal};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 
+use self::ends::FeedEnds;
 use self::waiters::{Waiter, Waiters};
 use crate::driver::{ChangeSource, Demand, DriverHandle, NewestTip, Tip};
 use crate::limits::{
@@ -54,8 +55,8 @@ pub(crate) struct Feeds(Arc<Mutex<BTreeMap<FeedKey, Arc<Feed>>>>);
 pub(crate) struct Feed {
     kind: FeedKind,
     state: Mutex<FeedState>,
-    /// The pending expirations, if this feed reports them. They reflect at least all changes up to the newest cached tip.
-    ends: Option<RwLock<Ends>>,
+    /// The pending expirations, if this feed reports them.
+    ends: Option<FeedEnds>,
     /// Whether a call has used the feed since the last tip.
     was_used: AtomicBool,
     /// Notified at every tip.
@@ -98,7 +99,7 @@ impl Feeds {
                     refusal: None,
                     waiters: Waiters::default(),
                 }),
-                ends: (kind == FeedKind::WithEnds).then(RwLock::default),
+                ends: (kind == FeedKind::WithEnds).then(FeedEnds::default),
                 was_used: AtomicBool::new(false),
                 moved: Notify::new(),
                 demand: match kind {
@@ -121,14 +122,17 @@ impl Feeds {
         while tips.changed().await.is_ok() {
             let newest = tips.borrow_and_update().clone();
             let stops = match newest {
-                Some(Ok(tip)) => feed.go_to(tip, &tips, &driver).await.err(),
+                Some(Ok(tip)) => {
+                    let reached = feed.go_to(tip, &tips, &driver).await;
+                    reached.and_then(|()| feed.renew_ends(&driver)).err()
+                }
                 other => {
                     feed.restart(other);
                     None
                 }
             };
             if let Some(why) = stops {
-                // The feed failed to start, and each further attempt would read all rows again. Reject calls for a while, and then
+                // A scan for expirations failed, and each further attempt would read all rows again. Reject calls for a while, and then
                 // let a later call start a new feed.
                 feed.restart(Some(Err(why)));
                 drop(tips);
@@ -156,20 +160,6 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Refusal> {
     let read = tokio::task::spawn_blocking(read).await;
     read.map_err(|it| Refusal::not_applied(Reason::StoreFailed, it.to_string()))
-}
-
-/// The error for a feed that cannot report expirations.
-fn refusal(error: &ChangesError) -> Refusal {
-    match error {
-        ChangesError::TooManyEnds => Refusal::not_applied(
-            Reason::Invalid,
-            format!("cannot report expirations: {error}; follow the changes without `ends`"),
-        ),
-        _ => Refusal::not_applied(
-            Reason::Damaged,
-            format!("{error}; send the request to another node"),
-        ),
-    }
 }
 
 impl Feed {
@@ -209,12 +199,39 @@ impl Feed {
 
     /// Reads one page from the store. May block on the disk.
     pub(crate) fn read(&self, tip: &Tip, from: (&Cursor, &Filter)) -> Result<Page, ChangesError> {
-        tip.read(from, self.ends().as_deref())
+        match &self.ends {
+            Some(ends) => ends.read(tip, from),
+            None => tip.read(from, None),
+        }
+    }
+
+    /// Searches in the background for the expirations after a cursor, because [`Feed::read`] has failed with
+    /// [`ChangesError::TooManyEnds`]. The caller must read again when [`Feed::moved`] is notified.
+    pub(crate) fn find_ends_after(
+        &self,
+        tip: &Arc<Tip>,
+        cursor: Cursor,
+        driver: &DriverHandle,
+    ) -> Result<(), Refusal> {
+        if let Some(ends) = &self.ends
+            && ends.find_after(tip, cursor, driver)?
+        {
+            self.moved.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Renews the index of expiry times when necessary. The feed must have reached its newest tip.
+    fn renew_ends(&self, driver: &DriverHandle) -> Result<(), Refusal> {
+        let Some(ends) = &self.ends else {
+            return Ok(());
+        };
+        let reached = lock(&self.state).tail.tip().cloned();
+        reached.map_or(Ok(()), |tip| ends.renew(&tip, driver))
     }
 
     fn ends(&self) -> Option<RwLockReadGuard<'_, Ends>> {
-        let ends = self.ends.as_ref()?;
-        Some(ends.read().unwrap_or_else(PoisonError::into_inner))
+        self.ends.as_ref().map(FeedEnds::current)
     }
 
     fn position(&self, tip: &Tip) -> Option<Cursor> {
@@ -286,10 +303,9 @@ impl Feed {
             let Some(from) = self.position(tip) else {
                 return Ok(Progress::Interrupted);
             };
-            let page = self.read(tip, (&from, &all))?;
+            let page = tip.read((&from, &all), self.ends().as_deref())?;
             if let Some(ends) = &self.ends {
-                let mut ends = ends.write().unwrap_or_else(PoisonError::into_inner);
-                ends.follow(&page.changes, &tip.resolved)?;
+                ends.current_mut().follow_page(&page, &tip.resolved);
             }
             let more = page.more;
             self.add(tip, page);
@@ -304,14 +320,7 @@ impl Feed {
         if let Some(ends) = &self.ends {
             // The search reads all rows, so neither this tip nor the previous tip may keep its snapshot. Calls wait for the next tip.
             self.restart(None);
-            let shards = ShardId::all_of(tip.resolved.keyspace);
-            let rows = driver.freeze_durably(shards).await?;
-            tip = tip.with_rows(rows);
-            let (frozen, waits) = (Arc::clone(&tip), Arc::new(()));
-            let by = Arc::downgrade(&waits);
-            let found = blocking(move || frozen.find_ends(by)).await?;
-            let found = found.map_err(|it| refusal(&it))?;
-            *ends.write().unwrap_or_else(PoisonError::into_inner) = found;
+            tip = ends.begin_at(tip, driver).await?;
         }
         self.restart(Some(Ok(tip)));
         Ok(())

@@ -473,6 +473,10 @@ pub const TIP_IDLE: Duration = Duration::from_millis(100);
 /// The bytes of recent changes that a feed keeps in memory.
 pub const FEED_TAIL_BYTES: usize = 4 << 20;
 
+/// The bytes of one index of expiry times. A smaller index needs more scans of the keyspace. A feed that reports expirations has one
+/// index, or up to five while it renews the index and serves lagging readers (`feed/ends.rs`).
+pub(crate) const FEED_ENDS_BYTES: usize = 10 << 20;
+
 /// The most pages that a feed keeps in memory, including empty pages.
 pub const FEED_PAGES_MAX: usize = 4096;
 

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::demand::Demand;
 use super::wanted::CancellableReader;
-use crate::limits::{PAGE_BYTES_MAX, TIP_IDLE};
+use crate::limits::{FEED_ENDS_BYTES, PAGE_BYTES_MAX, TIP_IDLE};
 use crate::store::View;
 use crate::store::overlay::{Overlay, Pending};
 
@@ -149,9 +149,16 @@ impl Tip {
         self.with_store(|store| changes::read_unsent(store, &self.resolved, after, bytes))
     }
 
-    /// Finds the rows that have an expiry time. Scans all rows, but stops early if the caller drops the `Arc` behind `by`.
-    pub(crate) fn find_ends(&self, by: Weak<()>) -> Result<Ends, ChangesError> {
-        self.with_store(|reader| Ends::find(&CancellableReader { reader, by }, &self.resolved))
+    /// Finds the rows that expire next, after `cursor` or else around this tip. Scans all rows, but stops early if the caller drops the `Arc` behind `by`.
+    pub(crate) fn find_ends(
+        &self,
+        cursor: Option<&Cursor>,
+        by: Weak<()>,
+    ) -> Result<Ends, ChangesError> {
+        self.with_store(|reader| {
+            let reader = CancellableReader { reader, by };
+            Ends::find_window(&reader, &self.resolved, cursor, FEED_ENDS_BYTES)
+        })
     }
 
     fn with_store<T>(&self, read: impl FnOnce(&dyn Reader) -> T) -> T {

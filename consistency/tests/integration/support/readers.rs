@@ -8,6 +8,7 @@
 //! changes .. stable writers_only       waits only for a majority in each region that writes
 //! changes .. by_key                    orders only the changes of each key
 //! changes .. ends                      also reports expirations
+//! changes .. ends window=BYTES         the size limit of the index of expiry times
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
 //! replay NODE KEY ago=TIME             replays the logs as a backup does, up to that long ago, and prints the row
@@ -82,7 +83,7 @@ impl Feed {
             let page = changes::read(store, resolved, (&from, &all), self.ends.as_ref(), room);
             let page = Arc::new(page.ok()?);
             if let Some(ends) = &mut self.ends {
-                ends.follow(&page.changes, resolved).ok()?;
+                ends.follow_page(&page, resolved);
             }
             self.tail.add(tip, &page);
             if !page.more {
@@ -156,7 +157,7 @@ pub(crate) fn read(
     node: NodeId,
     words: &Words<'_>,
 ) -> Vec<String> {
-    words.allow(&["room"]);
+    words.allow(&["room", "window"]);
     let has = |word| words.from(4).contains(&word);
     let (machine, now) = (&cluster.machines[&node], cluster.now_at(node));
     let replica = machine.replica.as_ref().expect("a node that runs");
@@ -191,10 +192,14 @@ pub(crate) fn read(
         return vec!["behind".to_owned()];
     }
     let all = Filter::all(&resolved);
-    let find_ends = || has("ends").then(|| Ends::find(&machine.disk, &resolved).expect("rows"));
-    let room = words
-        .named("room")
-        .map_or(usize::MAX, |it| it.parse().expect("bytes"));
+    let [room, window] = ["room", "window"].map(|name| {
+        let bytes = words.named(name);
+        bytes.map_or(usize::MAX, |it| it.parse().expect("bytes"))
+    });
+    let find = |after: Option<&Cursor>| {
+        Ends::find_window(&machine.disk, &resolved, after, window).expect("rows")
+    };
+    let find_ends = || has("ends").then(|| find(None));
     let from = (&*cursor, &all);
     let read = |ends: Option<&Ends>| changes::read(&machine.disk, &resolved, from, ends, room);
     let page = if has("feed") {
@@ -214,6 +219,10 @@ pub(crate) fn read(
         }
     } else {
         read(find_ends().as_ref())
+    };
+    let page = match page {
+        Err(ChangesError::TooManyEnds) => read(Some(&find(Some(from.0)))),
+        other => other,
     };
     let page = match page {
         Ok(page) => page,

@@ -109,7 +109,8 @@ enum FeedRead {
     Page(Page, Arc<Tip>),
     /// This node has not caught up with the cursor yet.
     Behind(Cursor, Arc<Tip>),
-    /// There is no tip to start from yet, because the node is waiting for these nodes.
+    /// There is no tip to start from yet, because the node is waiting for these nodes. Without nodes, the feed may be scanning for
+    /// expirations.
     NoTip(Vec<NodeId>),
 }
 
@@ -424,10 +425,15 @@ impl Edge {
         {
             return Ok(FeedRead::Behind(cursor, tip));
         }
-        let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor, wanted);
+        let page = self.read_store(Arc::clone(feed), Arc::clone(&tip), cursor.clone(), wanted);
         let page = timeout_at(wanted.deadline, page)
             .await
             .map_err(|_| late())??;
+        let Some(page) = page else {
+            feed.find_ends_after(&tip, cursor, &self.driver)
+                .map_err(|it| self.stream_failure(filter, it))?;
+            return Ok(FeedRead::NoTip(Vec::new()));
+        };
         Ok(FeedRead::Page(page, tip))
     }
 
@@ -482,13 +488,14 @@ impl Edge {
         Failure::cursor_too_old(oldest.ms() + 1, ago)
     }
 
+    /// Reads one page. Returns `None` if the feed must first find the expirations after the cursor.
     async fn read_store(
         &self,
         feed: Arc<Feed>,
         tip: Arc<Tip>,
         cursor: Cursor,
         wanted: &ChangesQuery,
-    ) -> Result<Page, Failure> {
+    ) -> Result<Option<Page>, Failure> {
         let (filter, is_log) = (wanted.filter.clone(), wanted.is_log);
         let awaits_history = tip.resolved.awaits_history();
         let turn = Arc::clone(&self.streams.changes.reads)
@@ -502,7 +509,8 @@ impl Edge {
             }
         });
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
-            Ok(page) => Ok(page),
+            Ok(page) => Ok(Some(page)),
+            Err(ChangesError::TooManyEnds) => Ok(None),
             Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest, awaits_history)),
             Err(damage) => Err(Failure::rejected(
                 Reason::Damaged,

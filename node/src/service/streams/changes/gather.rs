@@ -262,22 +262,31 @@ impl Edge {
         self.await_deferred_writes(&feed, reply_options.source, covered_by)
             .await;
         wanted.start = Start::Now;
-        let tip = loop {
+        let room = (share.room as usize).min(PAGE_BYTES_MAX);
+        let (mut page, tip) = loop {
             let (moved, is_over) = (feed.moved.notified(), Instant::now() >= covered_by);
-            match self.look(&feed, &wanted).await? {
-                FeedRead::Page(_, tip) if is_over || until.is_covered(&tip.resolved) => break tip,
+            let waits_until = match self.look(&feed, &wanted).await? {
+                FeedRead::Page(_, newest) if is_over || until.is_covered(&newest.resolved) => {
+                    let tip = newest.between(&cursor.times, &until.times, room);
+                    let page = self.read_store(feed.clone(), tip.clone(), cursor.clone(), &wanted);
+                    if let Some(page) = page.await? {
+                        break (page, tip);
+                    }
+                    if Instant::now() >= wanted.deadline {
+                        return Err(late());
+                    }
+                    feed.find_ends_after(&newest, cursor.clone(), &self.driver)
+                        .map_err(|it| self.stream_failure(&wanted.filter, it))?;
+                    wanted.deadline
+                }
                 _ if is_over => return Err(late()),
-                _ => {}
-            }
+                _ => covered_by,
+            };
             tokio::select! {
                 () = moved => {}
-                () = sleep_until(covered_by) => {}
+                () = sleep_until(waits_until) => {}
             }
         };
-        let room = (share.room as usize).min(PAGE_BYTES_MAX);
-        let tip = tip.between(&cursor.times, &until.times, room);
-        let page = self.read_store(feed.clone(), tip.clone(), cursor, &wanted);
-        let mut page = page.await?;
         page.changes.retain(|it| it.current || !wanted.current_only);
         Ok(self.served(&reply_options, page, &tip))
     }
