@@ -110,20 +110,33 @@ impl<'a, E: Encoding> Arrival<'a, E> {
             hold = self.reserve(declared).await?;
         }
         let _transfer = self.shown.transfers.begin();
-        let mut whole = Vec::with_capacity(declared);
-        whole.extend_from_slice(start);
+        // The body so far is either in `first` or in `whole`. A small body that arrives in one chunk is never copied.
+        let (mut first, mut whole) = (start.clone(), Vec::new());
         while let Some(chunk) = rest.next().await {
             let chunk = chunk.map_err(BodyError::Unreadable)?;
-            let size = whole.len() + chunk.len();
+            let size = first.len() + whole.len() + chunk.len();
             if size > self.length_max {
                 return Err(BodyError::TooLarge(self.length_max));
             }
             if size > declared.max(SMALL_BODY_BYTES_MAX) {
                 hold = Hold::Estimate(self.charge(hold, self.estimate(size), size).await?);
             }
-            whole.extend_from_slice(&chunk);
+            if size == chunk.len() && (declared..=SMALL_BODY_BYTES_MAX).contains(&size) {
+                first = chunk;
+            } else if !chunk.is_empty() {
+                if whole.is_empty() {
+                    whole.reserve_exact(declared.max(size));
+                    whole.extend_from_slice(&std::mem::take(&mut first));
+                }
+                whole.extend_from_slice(&chunk);
+            }
         }
-        Ok((whole.into(), hold))
+        let body = if whole.is_empty() {
+            first
+        } else {
+            Bytes::from(whole)
+        };
+        Ok((body, hold))
     }
 
     /// Takes the memory into which a large body is read.

@@ -63,6 +63,22 @@ async fn body_gets_the_same_charge_with_and_without_a_declared_length() {
 }
 
 #[tokio::test]
+async fn small_body_is_copied_only_if_it_arrives_in_several_chunks() {
+    let (node, shown) = (run(ALONE).await, anybody());
+    let sent = Bytes::from(b"0123456789".to_vec());
+    for declared in [Some(sent.len()), None] {
+        for split in [0, 4, sent.len()] {
+            let parts = [sent.slice(..split), sent.slice(split..)];
+            let mut rest = stream::iter(parts.map(Ok::<Bytes, ()>));
+            let (arrival, mut body) = (arrival(&node.edge, &shown, declared), Bytes::new());
+            arrival.admit(&mut body, &mut rest).await.unwrap();
+            assert_eq!(body, sent);
+            assert_eq!(body.as_ptr() == sent.as_ptr(), split != 4, "{split}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn oversized_body_is_rejected_as_soon_as_its_size_is_known() {
     let (node, shown) = (run(ALONE).await, anybody());
     for (declared, unread) in [(Some(10 * CHUNK_BYTES), 10), (None, 1)] {
