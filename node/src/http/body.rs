@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use super::gateway::{Gateway, command_named};
+use super::gateway::{Gateway, Service, command_named};
 use super::outgoing::charge_response;
 use crate::access::{Credentials, Principal};
 use crate::driver::{Caller, Charge, RequestMemory};
@@ -150,17 +150,17 @@ async fn reject(
         Purpose::Call => {
             let path = Path::<(String, String)>::from_request_parts(&mut head, &()).await;
             let (service, call) = path.map(|it| it.0).unwrap_or_default();
-            match (service.as_str(), command_named(&call)) {
-                ("kv", Some(command)) => {
+            match (Service::named(&service), command_named(&call)) {
+                (Some(Service::Kv), Some(command)) => {
                     failure = edge.reject_undecoded(principal, command, "", failure);
                 }
-                ("admin", _) => {
+                (Some(Service::Admin), _) => {
                     let known = CALLS.iter().find(|it| it.1 == call);
                     let name = known.map_or("unknown", |it| it.1);
                     edge.count(principal, name, None, failure.reason);
                 }
                 // The call is unknown, or needs no credentials.
-                _ => {}
+                (Some(Service::Kv), None) | (None, _) => {}
             }
         }
         Purpose::TableOperation => edge.count(principal, "authenticate", None, failure.reason),

@@ -31,6 +31,23 @@ pub(super) struct Gateway {
     messages: Messages,
 }
 
+/// The service in the path of a call.
+#[derive(Clone, Copy)]
+pub(super) enum Service {
+    Kv,
+    Admin,
+}
+
+impl Service {
+    pub(super) fn named(name: &str) -> Option<Service> {
+        match name {
+            "kv" => Some(Service::Kv),
+            "admin" => Some(Service::Admin),
+            _ => None,
+        }
+    }
+}
+
 /// `POST /v1/kv/CALL` and `POST /v1/admin/CALL`.
 pub(super) async fn call(
     State(gateway): State<Arc<Gateway>>,
@@ -44,20 +61,22 @@ pub(super) async fn call(
     let parsed = parsing::run(body.len(), move || parse(&body, strictness)).await;
     let request = parsed.unwrap_or_else(|why| Err(Failure::internal(why)));
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
-    let served = match (service.as_str(), request) {
+    let served = match (Service::named(&service), request) {
         (_, Err(failure)) => Err(failure),
-        ("kv", Ok(_)) if call == "request_id" => gateway.edge.new_request_id().map(|id| {
-            // Send the 64-bit numbers as strings, because JavaScript would round them.
-            let (session, issued_hlc) = (id.session.to_string(), id.issued_hlc.to_string());
-            json!({"session": session, "seq": id.seq, "issued_hlc": issued_hlc})
-        }),
-        ("kv", Ok(request)) => {
+        (Some(Service::Kv), Ok(_)) if call == "request_id" => {
+            gateway.edge.new_request_id().map(|id| {
+                // Send the 64-bit numbers as strings, because JavaScript would round them.
+                let (session, issued_hlc) = (id.session.to_string(), id.issued_hlc.to_string());
+                json!({"session": session, "seq": id.seq, "issued_hlc": issued_hlc})
+            })
+        }
+        (Some(Service::Kv), Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
             let context = RequestContext::alone(&shown, traced);
             gateway.kv(&call, request, context).await
         }
-        ("admin", Ok(request)) => gateway.admin(&call, request, &shown).await,
-        _ => Err(unknown(&service)),
+        (Some(Service::Admin), Ok(request)) => gateway.admin(&call, request, &shown).await,
+        (None, Ok(_)) => Err(unknown(&service)),
     };
     let mut response = gateway.answer(served);
     if is_widened {
