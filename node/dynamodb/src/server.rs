@@ -173,20 +173,18 @@ impl Service {
 
     /// Parses the headers and reads the body. A large body is read only if the headers pass all checks that do not need it.
     async fn receive<'a>(&self, head: &'a Parts, body: EndpointBody<'a>) -> Result<Received<'a>> {
-        let parse = || -> Result<(Handler, Signature<'a>)> {
-            Ok((operations::handler(target(head))?, Signature::parse(head)?))
-        };
-        let ((handler, signature), body) = if body.is_unread() {
-            let (handler, signature) = parse()?;
+        if let EndpointBody::Read(Err(rejection)) = body {
+            return Err(error_of(rejection));
+        }
+        let handler = operations::handler(target(head))?;
+        let signature = Signature::parse(head)?;
+        if body.is_unread() {
             let verify = |_: &str| signature.check_headers(head, self.now());
             self.node
                 .check_key(&head.extensions, signature.key_id, verify)
                 .await?;
-            ((handler, signature), body.read().await.map_err(error_of)?)
-        } else {
-            let body = body.read().await.map_err(error_of)?;
-            (parse()?, body)
-        };
+        }
+        let body = body.read().await.map_err(error_of)?;
         Ok(Received {
             handler,
             signature,
