@@ -160,9 +160,9 @@ impl Reader<'_> {
         }
         for entry in entries {
             let handle = BlockHandle::new(entry.offset, entry.size);
-            match self.order == Order::Ascending {
-                true => handles.push_back(handle),
-                false => handles.push_front(handle),
+            match self.order.is_descending() {
+                true => handles.push_front(handle),
+                false => handles.push_back(handle),
             }
             let to = self.keys.to.as_deref();
             if to.is_some_and(|to| entry.compare_key(to, bytes).is_ge()) {
@@ -239,9 +239,9 @@ impl<'a> Rest<'a> {
     fn after(last: InternalValue, mut reader: Reader<'a>) -> Rest<'a> {
         // The range still includes the last key, because the table may have more writes to it.
         let key = &last.key.user_key;
-        match reader.order == Order::Ascending {
-            true => reader.keys.from = key.clone(),
-            false => reader.keys.to = Some(key.iter().copied().chain([0]).collect()),
+        match reader.order.is_descending() {
+            true => reader.keys.to = Some(key.iter().copied().chain([0]).collect()),
+            false => reader.keys.from = key.clone(),
         }
         Rest {
             reader,
@@ -283,16 +283,16 @@ impl<'a> Rest<'a> {
                 let mut write: InternalValue = item.materialize(block.as_slice());
                 write.key.seqno += self.reader.table.global_seqno();
                 let key = &write.key.user_key[..];
-                let is_wanted = match self.reader.order == Order::Ascending {
-                    true => write.key > self.last.key && keys.ends_after(key),
-                    false => write.key < self.last.key && keys.from[..] <= *key,
+                let is_wanted = match self.reader.order.is_descending() {
+                    true => write.key < self.last.key && keys.from[..] <= *key,
+                    false => write.key > self.last.key && keys.ends_after(key),
                 };
                 self.writes.extend(is_wanted.then_some(write));
             }
         }
-        Ok(match self.reader.order == Order::Ascending {
-            true => self.writes.pop_front(),
-            false => self.writes.pop_back(),
+        Ok(match self.reader.order.is_descending() {
+            true => self.writes.pop_back(),
+            false => self.writes.pop_front(),
         })
     }
 }
