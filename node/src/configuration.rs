@@ -214,7 +214,7 @@ impl ConfigurationFollower {
         let kept = if is_another {
             Ok(())
         } else {
-            self.keep(&newest).await
+            self.save(&newest).await
         };
         match kept {
             Ok(()) => self.versions.1 = newest.version,
@@ -226,7 +226,7 @@ impl ConfigurationFollower {
         if is_news {
             match names {
                 Ok(names) => {
-                    self.step_time(&names);
+                    self.apply_topology(&names);
                     self.edge.follow(newest).await;
                 }
                 Err(error) => {
@@ -237,27 +237,27 @@ impl ConfigurationFollower {
     }
 
     /// Creates encryption keys for new keyspaces, and writes the copy of the configuration to the data directory.
-    async fn keep(&self, newest: &Arc<Configuration>) -> io::Result<()> {
+    async fn save(&self, newest: &Arc<Configuration>) -> io::Result<()> {
         let (dir, keys, newest) = (
             self.settings.data_dir.clone(),
             self.keys.clone(),
             Arc::clone(newest),
         );
-        let keep = move || {
+        let save = move || {
             let covered: Result<(), StoreError> =
                 keys.map_or(Ok(()), |it| it.cover(newest.topology.unpurged_keyspaces()));
             covered.map_err(io::Error::other)?;
             write(&dir, &newest)
         };
-        tokio::task::spawn_blocking(keep).await?
+        tokio::task::spawn_blocking(save).await?
     }
 
     /// Updates the metrics for a new topology, selects the stored format (the on-disk and protocol version) that all of its nodes read, and
     /// then publishes the topology.
-    fn step_time(&self, names: &Arc<Names>) {
+    fn apply_topology(&self, names: &Arc<Names>) {
         self.report_drift(names);
         self.greeting.negotiate_format(names);
-        self.edge.step_time(names);
+        self.edge.publish_topology(names);
         if !names.takes_part(self.me) {
             tracing::warn!(
                 "this node was removed from the cluster; to add it again, start it with an empty data directory"

@@ -161,7 +161,7 @@ impl DefaultLevels {
     }
 
     /// Applies a new topology, which may have other levels or more keyspaces. May wait for the disk.
-    pub(crate) fn step_time(&self, names: &Arc<Names>, clock: impl Fn() -> Hlc) {
+    pub(crate) fn apply_topology(&self, names: &Arc<Names>, clock: impl Fn() -> Hlc) {
         let mut kept = self.kept();
         kept.names = Arc::clone(names);
         self.apply(&kept, clock);

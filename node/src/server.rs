@@ -305,7 +305,7 @@ pub async fn run(
 /// Why a node stops.
 enum StopReason {
     /// The caller requested it.
-    Told,
+    Requested,
     /// Its store is outdated, because its region was evicted.
     Outdated(Eviction),
     /// It has no data, and its topology file conflicts with this configuration of its peers.
@@ -331,7 +331,7 @@ impl StopReason {
             StopReason::SpaceFreed => {
                 tracing::info!(node, "restarting, because the disk has room again")
             }
-            StopReason::Told | StopReason::Failed(_) => {
+            StopReason::Requested | StopReason::Failed(_) => {
                 tracing::info!(node, "stopping");
                 notify_supervisor(NotifyState::Stopping);
                 return false;
@@ -452,7 +452,7 @@ async fn serve_store(
             begin_renewal(settings, Arc::clone(&store), me, eviction).await?
         }
         StopReason::Offered(offered) => take_offered(settings, Arc::clone(&store), offered).await?,
-        StopReason::Told => {
+        StopReason::Requested => {
             store.begin_close();
             let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
             if merged.is_err() {
@@ -624,7 +624,7 @@ impl ServiceParts<'_> {
         };
         // The task handles are not needed, because both tasks end with the runtime.
         drop(rpc.handle().spawn(late.merge_all()));
-        drop(rpc.handle().spawn(Arc::clone(&edge).keep()));
+        drop(rpc.handle().spawn(Arc::clone(&edge).run_background_tasks()));
         let node = &self.settings.node;
         tracing::info!(node, start = opened.start, "serving");
         notify_supervisor(NotifyState::Ready);
@@ -706,7 +706,7 @@ impl NetworkTasks {
             end
         };
         tokio::select! {
-            () = shutdown => StopReason::Told,
+            () = shutdown => StopReason::Requested,
             end = anew => end,
             () = self.handle.ended() => StopReason::Failed("the driver"),
             () = self.rpc.ended() => StopReason::Failed("a listener"),

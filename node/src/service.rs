@@ -6,8 +6,8 @@
 //!
 //! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge` and owns one
 //! of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
-//! transport converts to its own kind of error. `Edge::execute` submits a request to the core, and `Edge::keep` runs the
-//! background tasks.
+//! transport converts to its own kind of error. `Edge::execute` submits a request to the core, and
+//! `Edge::run_background_tasks` runs the periodic work.
 //!
 //! The topology can change at any time. A handler gets the current topology from `Edge::names` and must not keep it
 //! beyond one request.
@@ -67,7 +67,7 @@ use crate::limits::DEADLINE_GRACE;
 use crate::metrics::Metrics;
 use crate::settings::{LiveNames, Names};
 use crate::traces::Traces;
-use crate::wire::request_ids::told;
+use crate::wire::request_ids::hlc_for_client;
 
 /// The state that all request handlers of one node share.
 pub struct Edge {
@@ -151,7 +151,7 @@ impl Edge {
     }
 
     /// Runs all background tasks until the future is dropped.
-    pub(crate) async fn keep(self: Arc<Edge>) {
+    pub(crate) async fn run_background_tasks(self: Arc<Edge>) {
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
             Arc::clone(&self).poll_levels_of_format_1(),
@@ -212,8 +212,9 @@ impl Edge {
 
     /// Publishes a newer topology to the whole node. The keyspaces' default consistency levels are updated first, so that no request
     /// finds a new keyspace without a default level.
-    pub(crate) fn step_time(&self, names: &Arc<Names>) {
-        self.default_levels().step_time(names, || now(&self.driver));
+    pub(crate) fn publish_topology(&self, names: &Arc<Names>) {
+        self.default_levels()
+            .apply_topology(names, || now(&self.driver));
         self.names.publish(Arc::clone(names));
     }
 
@@ -288,7 +289,7 @@ impl Edge {
 
     /// A value of this node's hybrid logical clock that a client may use in a later request, such as in a request ID.
     pub(crate) fn hlc(&self) -> Hlc {
-        told(now(&self.driver), self.node)
+        hlc_for_client(now(&self.driver), self.node)
     }
 
     /// Converts a failure to the error message of a `Pipe` (a client's request stream). The message includes this node's clock.

@@ -51,7 +51,7 @@ use hansa_proto::v1;
 pub(crate) use self::changes::{ServedPage, kind_to_wire};
 pub(crate) use self::envelope::{decode_envelope, encode_envelope};
 pub(crate) use self::packed::{Packable, unpack};
-use self::request_ids::told;
+use self::request_ids::hlc_for_client;
 pub(crate) use self::wanted::Wish;
 use self::wanted::wanted;
 use crate::failure::Failure;
@@ -551,7 +551,7 @@ pub(crate) fn header(
         level: level.into(),
         session_token: SessionToken::encode(names.cluster(), context),
         receipt: Some(receipt_to_wire(names, node, receipt)),
-        server_hlc: told(hlc, node).0,
+        server_hlc: hlc_for_client(hlc, node).0,
         epoch: names.epoch(),
         fence: 0,
     }

@@ -198,7 +198,7 @@ struct Listener {
     to: watch::Sender<NewestTip>,
     /// The timestamps of the last tip that was sent to this listener. Until `idle_until`, a new tip is sent only if it covers new log
     /// entries. From then on, a tip is sent in any case.
-    told: Context,
+    published: Context,
     idle_until: Duration,
     /// A tip is also due when this region's resolved timestamp has reached this time.
     awaited: Option<Hlc>,
@@ -213,7 +213,7 @@ struct Listener {
 
 impl Listener {
     fn has_covered(&self, times: &Context) -> bool {
-        self.told.covers(times)
+        self.published.covers(times)
     }
 
     fn is_eager(&mut self, now: Duration) -> bool {
@@ -241,10 +241,10 @@ impl Listener {
         }
         let is_reached = |time: &mut Hlc| known.is_none_or(|it| it.has_local_writes_until(*time));
         let was_awaited = self.awaited.take_if(is_reached).is_some();
-        if !is_idle && !was_awaited && !known.is_some_and(|it| it.has_news(&self.told)) {
+        if !is_idle && !was_awaited && !known.is_some_and(|it| it.has_news(&self.published)) {
             return None;
         }
-        self.told = known.map(|it| it.times.clone()).unwrap_or_default();
+        self.published = known.map(|it| it.times.clone()).unwrap_or_default();
         self.has_new_writes = known.is_some_and(|it| !self.has_covered(it.applied()));
         if !self.has_new_writes {
             self.demand.clear_changes();
@@ -273,7 +273,7 @@ impl Listeners {
         self.all.push(Listener {
             source,
             to,
-            told: Context::new(),
+            published: Context::new(),
             idle_until: Duration::ZERO,
             awaited: None,
             demand,

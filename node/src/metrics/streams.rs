@@ -20,7 +20,7 @@ pub(crate) const WAITS: [&str; 2] = ["changes", "pull"];
 #[derive(Default)]
 pub(crate) struct StreamMetrics {
     waiting: Gauge,
-    pub(crate) told: Counter,
+    pub(crate) changes_sent: Counter,
     stalled: Family<PeerLabels, Counter>,
     /// The labels of the series in `stalled`, which a family cannot list.
     stalled_labels: Mutex<BTreeSet<PeerLabels>>,
@@ -43,7 +43,7 @@ impl Drop for OpenStreamGuard<'_> {
 impl StreamMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         put(registry, "hansa_changes_waiting", &self.waiting);
-        put(registry, "hansa_changes_told_total", &self.told);
+        put(registry, "hansa_changes_told_total", &self.changes_sent);
         put(registry, "hansa_changes_stalled_total", &self.stalled);
         put(registry, "hansa_history_seconds", &self.history);
         put(registry, "hansa_stable_behind_seconds", &self.stable_behind);

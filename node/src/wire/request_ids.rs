@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::limits::NODES_MAX;
 
 /// The attempt number that the node fills in if an HTTP or unary gRPC request has none, and so may or may not be a retry.
-pub(crate) const UNSAID: u32 = u32::MAX;
+pub(crate) const UNKNOWN_ATTEMPT: u32 = u32::MAX;
 
 /// The low bits of a clock value that identify the node that sent it to a client. This leaves 64 values per
 /// millisecond.
@@ -21,13 +21,13 @@ const NODE_BITS: u32 = 10;
 const _: () = assert!(NODES_MAX <= 1 << NODE_BITS);
 
 /// The clock value to send to clients: a slightly later value whose low bits are this node's number.
-pub(crate) fn told(hlc: Hlc, node: NodeId) -> Hlc {
+pub(crate) fn hlc_for_client(hlc: Hlc, node: NodeId) -> Hlc {
     let next = (hlc.0 >> NODE_BITS).saturating_add(1);
     Hlc(next << NODE_BITS | u64::from(node.0))
 }
 
 /// The node that sent this clock value to the client.
-pub(crate) fn teller(issued_hlc: u64) -> NodeId {
+pub(crate) fn issuer_of(issued_hlc: u64) -> NodeId {
     NodeId((issued_hlc & ((1 << NODE_BITS) - 1)) as u16)
 }
 
@@ -47,10 +47,10 @@ pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
     }
 }
 
-/// Whether the attempt number comes from the client, as opposed to being `UNSAID`. That is always the case on `Pipe`, the gRPC stream that
-/// carries many requests, because there a missing number means a first attempt.
-pub(crate) fn is_said(id: &v1::RequestId) -> bool {
-    id.attempt != UNSAID
+/// Whether the attempt number comes from the client. That is always the case on `Pipe`, the gRPC stream that carries many requests, because
+/// there a missing number means a first attempt.
+pub(crate) fn has_attempt_number(id: &v1::RequestId) -> bool {
+    id.attempt != UNKNOWN_ATTEMPT
 }
 
 /// Whether an ID was issued after a given time, by the clock of the issuing node. `since` is that time plus the maximum clock skew, which
@@ -68,9 +68,9 @@ mod tests {
     fn a_clock_value_for_clients_names_its_node_and_is_ahead_of_the_clock() {
         for hlc in [0, 1, 1023, 1024, (7 << 16) + 65_535] {
             for node in [0, 1, 1023] {
-                let told = told(Hlc(hlc), NodeId(node));
-                assert!(told > Hlc(hlc) && told.0 <= hlc + 2048, "{hlc} {node}");
-                assert_eq!(teller(told.0), NodeId(node));
+                let sent = hlc_for_client(Hlc(hlc), NodeId(node));
+                assert!(sent > Hlc(hlc) && sent.0 <= hlc + 2048, "{hlc} {node}");
+                assert_eq!(issuer_of(sent.0), NodeId(node));
             }
         }
     }

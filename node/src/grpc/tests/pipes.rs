@@ -203,7 +203,7 @@ async fn pipe_ends_only_after_a_topology_change_that_restricts_a_keyspace_to_oth
     let change = |set: &str| {
         let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();
         let next = node.edge.names().described().with_values(&set).unwrap();
-        node.edge.step_time(&next.names().unwrap().into());
+        node.edge.publish_topology(&next.names().unwrap().into());
     };
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;

@@ -29,10 +29,10 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// The state of this node's wait for its turn to heal.
 #[derive(Default)]
-pub(super) struct HealingTurn(Mutex<Turn>);
+pub(super) struct HealingTurn(Mutex<LastAttempt>);
 
 #[derive(Default)]
-struct Turn {
+struct LastAttempt {
     is_announced: bool,
     /// Describes what prevented the last attempt.
     awaited: Vec<String>,
@@ -137,7 +137,7 @@ impl Edge {
             }
         };
         let is_announced = awaited.is_empty();
-        *lock(&self.admin.healing.0) = Turn {
+        *lock(&self.admin.healing.0) = LastAttempt {
             is_announced,
             awaited,
         };

@@ -6,7 +6,7 @@ use hansa_proto::v1;
 
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::wire::request_ids::{is_after, is_said};
+use crate::wire::request_ids::{has_attempt_number, is_after};
 use crate::wire::{self, Target};
 
 impl Edge {
@@ -39,7 +39,7 @@ impl Edge {
             return Ok(());
         };
         let since = self.kv.defaults.since(target.id);
-        if !is_said(id) && is_after(id, since) {
+        if !has_attempt_number(id) && is_after(id, since) {
             return Ok(());
         }
         if id.first_node == self.names().node_name(self.node) && id.issued_hlc > since.0 {

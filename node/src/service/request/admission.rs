@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
 use crate::service::Edge;
 use crate::settings::Names;
-use crate::wire::request_ids::is_said;
+use crate::wire::request_ids::has_attempt_number;
 
 /// A request in progress. Dropping it records the request in the audit log, with the outcome `abandoned` unless [`Admission::end`] was
 /// called. It can own or borrow the node and the caller.
@@ -127,7 +127,7 @@ impl Edge {
 
     fn is_retry_of_local_attempt(&self, options: Option<&v1::RequestOptions>) -> bool {
         let id = options.and_then(|it| it.request_id.as_ref());
-        id.filter(|id| id.attempt > 0 && is_said(id))
+        id.filter(|id| id.attempt > 0 && has_attempt_number(id))
             .is_some_and(|id| id.first_node == self.names().node_name(self.node))
     }
 

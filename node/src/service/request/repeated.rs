@@ -14,7 +14,7 @@ use hansa_proto::v1::pipe_request::Body;
 
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::wire::request_ids::{UNSAID, check_complete, teller};
+use crate::wire::request_ids::{UNKNOWN_ATTEMPT, check_complete, issuer_of};
 
 /// The options of a request.
 pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
@@ -84,7 +84,7 @@ impl Edge {
             return Ok(());
         }
         let names = self.names();
-        let node = match teller(id.issued_hlc) {
+        let node = match issuer_of(id.issued_hlc) {
             issuer if usize::from(issuer.0) < names.nodes().len() => issuer,
             // The issuer is unknown, but any node can deduplicate a strong write, because the row itself records its request ID.
             _ if is_strong => self.node,
@@ -97,7 +97,7 @@ impl Edge {
                 ));
             }
         };
-        id.attempt = UNSAID;
+        id.attempt = UNKNOWN_ATTEMPT;
         id.first_node = names.node_name(node).to_owned();
         // Record the requested level as that of the first attempt. If it is unspecified, `check_default_unchanged` verifies that the
         // default level has not changed since.

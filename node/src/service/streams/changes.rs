@@ -175,7 +175,7 @@ impl Edge {
         self.count_if_stalled(&reply_options, &wanted.start, &served);
         let served = served?;
         let told = served.page.changes.len();
-        self.metrics.streams.told.inc_by(told as u64);
+        self.metrics.streams.changes_sent.inc_by(told as u64);
         Ok((reply_options, served))
     }
 

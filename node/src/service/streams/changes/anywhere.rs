@@ -54,7 +54,10 @@ impl Edge {
             changes.retain(|it| {
                 it.hlc.ms() >= history_ms || it.logged < it.hlc.plus_ms(LOGGED_WITHIN_MS)
             });
-            self.metrics.streams.told.inc_by(changes.len() as u64);
+            self.metrics
+                .streams
+                .changes_sent
+                .inc_by(changes.len() as u64);
             cursor = page.cursor;
             page.served
         });
