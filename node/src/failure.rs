@@ -28,16 +28,15 @@ use tonic_types::{ErrorDetails, StatusExt};
 pub use self::kind::{EDGE_REASONS, FailureKind};
 use crate::access::Denial;
 use crate::cipher::hex;
-use crate::limits::{BATCH_REPLY_BYTES_MAX, REQUEST_BYTES_MAX, STATUS_MESSAGE_BYTES_MAX};
+use crate::limits::{
+    BATCH_REPLY_BYTES_MAX, QUOTED_CHARS_MAX, REQUEST_BYTES_MAX, STATUS_MESSAGE_BYTES_MAX,
+};
 
 /// The domain of all reasons, which `google.rpc.ErrorInfo` requires.
 pub const DOMAIN: &str = "hansa";
 
 /// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
-
-/// The most characters of a client's name for an index that an error repeats. No valid name is longer.
-const QUOTED_CHARS_MAX: usize = 64;
 
 /// The start of the message of [`Failure::history_arriving`], by which other nodes recognize that error.
 const HISTORY_ARRIVING: &str = "a new replica is still copying the change history";

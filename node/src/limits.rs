@@ -205,7 +205,7 @@ pub(crate) const LIST_SCALAR_BYTES: usize = 64;
 /// The estimated memory of a parsed JSON object, in bytes. Even its first member allocates a node of a B-tree.
 pub(crate) const JSON_OBJECT_BYTES: usize = 1024;
 
-/// The most characters of a JSON string or path that an error quotes. An escaped character can take six times its size.
+/// The most characters of a name, a path or other input that an error quotes. An escaped character can take six times its size.
 pub(crate) const QUOTED_CHARS_MAX: usize = 256;
 
 /// The deepest nesting of messages in a request. No request of the API comes close, and the limit protects the stack.

@@ -19,6 +19,7 @@ use super::openapi;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages, Strictness};
+use crate::limits::QUOTED_CHARS_MAX;
 use crate::parsing;
 use crate::service::Edge;
 use crate::service::request::command::Command;
@@ -193,7 +194,7 @@ pub(super) fn command_named(call: &str) -> Option<Command> {
 
 fn unknown(call: &str) -> Failure {
     Failure::not_served(format!(
-        "no such call: `{call}`; see /openapi.json for the available calls"
+        "no such call: `{call:.QUOTED_CHARS_MAX$}`; see /openapi.json for the available calls"
     ))
 }
 

@@ -8,9 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use serde_json::json;
 
 use super::gateway::page;
-
-/// The maximum number of characters of a path that an error repeats.
-const REPEATED_MAX: usize = 80;
+use crate::limits::QUOTED_CHARS_MAX;
 
 fn refusal(status: StatusCode, reason: &str, message: &str) -> Response {
     let error = json!({"reason": reason, "applied": "no", "message": message});
@@ -19,7 +17,7 @@ fn refusal(status: StatusCode, reason: &str, message: &str) -> Response {
 
 /// The error for an unknown path.
 pub(super) async fn nowhere(uri: Uri) -> Response {
-    let path: String = uri.path().chars().take(REPEATED_MAX).collect();
+    let path: String = uri.path().chars().take(QUOTED_CHARS_MAX).collect();
     let message = format!(
         "there is no endpoint at {path}. Available endpoints: /ui (the web console); POST \
          /v1/kv/CALL and /v1/admin/CALL (described in /openapi.json); GET /v1/changes/KEYSPACE \

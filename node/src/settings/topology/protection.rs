@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_consistency::limits::KEY_BYTES_MAX;
 
 use super::{KeyspaceSettings, TopologySettings};
-use crate::limits::NAME_BYTES_MAX;
+use crate::limits::QUOTED_CHARS_MAX;
 use crate::settings::problem::Problem;
 
 /// The type of a keyspace that holds an encryption key for each data subject.
@@ -134,7 +134,7 @@ fn of_part(
     Some((
         field,
         format!(
-            "this part uses {ours}, but its parent keyspace `{name}` uses {theirs:.NAME_BYTES_MAX$}"
+            "this part uses {ours}, but its parent keyspace `{name}` uses {theirs:.QUOTED_CHARS_MAX$}"
         ),
         "use the same value in both keyspaces",
     ))
@@ -190,7 +190,7 @@ fn of_encryption(
         .find(|it| !keyspace.regions.contains(it))?;
     wrong(
         format!(
-            "home region `{home:.NAME_BYTES_MAX$}` holds the encryption keys but does not hold this keyspace"
+            "home region `{home:.QUOTED_CHARS_MAX$}` holds the encryption keys but does not hold this keyspace"
         ),
         "add the region to `regions`",
     )
