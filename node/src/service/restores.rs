@@ -66,7 +66,7 @@ impl Edge {
 
     /// Whether a keyspace was known to be lost before it was dropped or purged.
     pub(super) fn was_lost(&self, keyspace: KeyspaceId) -> bool {
-        self.with_restores(|it| it.lost.contains(&keyspace.0))
+        self.with_restores(|it| it.was_lost(keyspace))
     }
 
     /// Records the keyspaces that the nodes report as lost, because those reports end with the purge. Edge sites wait for the restore of
@@ -76,25 +76,26 @@ impl Edge {
         purge: &[String],
     ) -> Result<(), Failure> {
         let names = self.names();
-        let unconfirmed = self.possibly_lost(&names, purge).await;
+        let mut checked = self.check_for_losses(&names, purge).await;
         let peers = names.members().filter(|it| it.0 != self.node);
         let reports = peers.filter_map(|it| self.heard().of(it.0));
-        let lost: BTreeSet<u16> = reports
+        let reported: BTreeSet<KeyspaceId> = reports
             .chain([self.known()])
             .flat_map(|it| it.lost_keyspaces)
             .filter_map(|it| u16::try_from(it).ok().map(KeyspaceId))
-            .chain(unconfirmed)
-            .filter(|it| *it != KeyspaceId::SYSTEM && !self.was_lost(*it))
-            .map(|it| it.0)
+            .filter(|it| *it != KeyspaceId::SYSTEM)
             .collect();
+        let is_change = self.with_restores(|it| it.clone().record_losses(&reported, &checked));
         // A node without a quorum of all of its shards cannot confirm an older format, but must still be able to change the topology.
-        if lost.is_empty() || !matches!(self.writes_format(FORMAT_5), Ok(true)) {
+        if !is_change || !matches!(self.writes_format(FORMAT_5), Ok(true)) {
             return Ok(());
         }
         let edit = |catalog: &mut Catalog| {
-            let is_change = !lost.is_subset(&catalog.restores.lost);
-            catalog.restores.lost.extend(&lost);
-            Ok(is_change)
+            // If another node has purged a keyspace meanwhile, its voters no longer report the loss.
+            let names = self.names();
+            let unpurged: BTreeSet<KeyspaceId> = names.topology().unpurged_keyspaces().collect();
+            checked.retain(|id, _| unpurged.contains(id));
+            Ok(catalog.restores.record_losses(&reported, &checked))
         };
         self.change_catalog(edit).await.map(drop)
     }

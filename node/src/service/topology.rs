@@ -336,10 +336,7 @@ impl Edge {
         {
             about = format!("{about}, purges {name}");
         }
-        let work = async {
-            self.record_lost_keyspaces(&request.purge).await?;
-            self.decide(request).await
-        };
+        let work = self.record_losses_and_decide(request);
         self.recorded(principal, "apply_topology", None, about, work)
             .await
     }
@@ -435,7 +432,7 @@ impl Edge {
 
     /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node runs this loop, and the first proposal
     /// to be decided carries out the purge.
-    pub(super) async fn purge_dropped_keyspaces(&self) {
+    pub(super) async fn purge_dropped_keyspaces(self: &Arc<Edge>) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
             let due = purge_due(&self.names(), self.driver.now().wall_ms);
@@ -444,7 +441,7 @@ impl Edge {
             let Some(request) = due.filter(|_| self.driver.status().writable) else {
                 continue;
             };
-            match self.decide(&request).await {
+            match self.record_losses_and_decide(&request).await {
                 Ok(_) => {
                     tracing::info!(keyspaces = ?request.purge, "purged the data of dropped keyspaces")
                 }
@@ -453,6 +450,15 @@ impl Edge {
                 }
             }
         }
+    }
+
+    /// Every purge must use this function, so that it does not inherit what a rejected purge has recorded.
+    async fn record_losses_and_decide(
+        self: &Arc<Edge>,
+        request: &v1::ApplyTopologyRequest,
+    ) -> Result<v1::ApplyTopologyReply, Failure> {
+        self.record_lost_keyspaces(&request.purge).await?;
+        self.decide(request).await
     }
 
     /// Proposes the change until it is decided. Even an empty change is proposed, to confirm that this node knew the newest

@@ -39,12 +39,12 @@ fn may_be_lost(
 }
 
 impl Edge {
-    /// The keyspaces among `purge` that are lost, or whose voters do not confirm the opposite.
-    pub(super) async fn possibly_lost(
+    /// Returns for each keyspace among `purge` whether it is lost, or its voters do not confirm the opposite.
+    pub(super) async fn check_for_losses(
         self: &Arc<Edge>,
         names: &Names,
         purge: &[String],
-    ) -> Vec<KeyspaceId> {
+    ) -> BTreeMap<KeyspaceId, bool> {
         let mut keyspaces = Vec::new();
         for id in names.topology().unpurged_keyspaces() {
             if purge.iter().any(|it| it == names.keyspace_name(id)) {
@@ -57,8 +57,10 @@ impl Edge {
         let statuses: BTreeMap<NodeId, v1::StatusReply> = replies
             .filter_map(|(node, status)| Some((*node, status?)))
             .collect();
-        keyspaces.retain(|(id, shards)| may_be_lost(names.keyspace_name(*id), shards, &statuses));
-        keyspaces.into_iter().map(|it| it.0).collect()
+        keyspaces
+            .into_iter()
+            .map(|(id, shards)| (id, may_be_lost(names.keyspace_name(id), &shards, &statuses)))
+            .collect()
     }
 
     /// Returns `None` if the node does not respond.

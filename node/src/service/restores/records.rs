@@ -18,7 +18,10 @@ pub(in crate::service) struct RestoreRecords {
     /// The newest restore of each keyspace that has been restored.
     newest: BTreeMap<u16, RestoreRecord>,
     /// The keyspaces that were lost. They stay listed after their purge.
-    pub(super) lost: BTreeSet<u16>,
+    lost: BTreeSet<u16>,
+    /// The keyspaces whose voters did not confirm their data before the last attempt to purge them. That attempt may have been rejected.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unconfirmed: BTreeSet<u16>,
 }
 
 /// The fields of `KeyspaceRestore`.
@@ -125,7 +128,31 @@ impl RestoreRecord {
 
 impl RestoreRecords {
     pub(in crate::service) fn is_empty(&self) -> bool {
-        self.newest.is_empty() && self.lost.is_empty()
+        self.newest.is_empty() && self.lost.is_empty() && self.unconfirmed.is_empty()
+    }
+
+    pub(super) fn was_lost(&self, keyspace: KeyspaceId) -> bool {
+        self.lost.contains(&keyspace.0) || self.unconfirmed.contains(&keyspace.0)
+    }
+
+    /// Records losses, and returns whether anything has changed. A `reported` loss is final. `checked` says for each keyspace of a purge
+    /// whether it may be lost, and replaces the result of an earlier attempt.
+    pub(super) fn record_losses(
+        &mut self,
+        reported: &BTreeSet<KeyspaceId>,
+        checked: &BTreeMap<KeyspaceId, bool>,
+    ) -> bool {
+        let mut is_change = false;
+        for id in reported {
+            is_change |= self.lost.insert(id.0);
+        }
+        for (id, may_be_lost) in checked {
+            is_change |= match *may_be_lost && !self.lost.contains(&id.0) {
+                true => self.unconfirmed.insert(id.0),
+                false => self.unconfirmed.remove(&id.0),
+            };
+        }
+        is_change
     }
 
     pub(super) fn get(&self, keyspace: KeyspaceId) -> Option<&RestoreRecord> {
@@ -159,6 +186,28 @@ impl RestoreRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_purge_attempt_decides_whether_a_keyspace_was_lost_unless_a_loss_was_reported() {
+        let (mut records, keyspace) = (RestoreRecords::default(), KeyspaceId(3));
+        for (is_reported, may_be_lost, is_change, was_lost) in [
+            (false, Some(false), false, false),
+            (false, Some(true), true, true),
+            (false, Some(true), false, true),
+            (false, None, false, true),
+            (false, Some(false), true, false),
+            (true, None, true, true),
+            (false, Some(false), false, true),
+        ] {
+            let reported: BTreeSet<_> = is_reported.then_some(keyspace).into_iter().collect();
+            let checked: BTreeMap<_, _> =
+                may_be_lost.map(|it| (keyspace, it)).into_iter().collect();
+            assert_eq!(records.record_losses(&reported, &checked), is_change);
+            records = serde_json::from_slice(&serde_json::to_vec(&records).unwrap()).unwrap();
+            assert_eq!(records.was_lost(keyspace), was_lost);
+            assert_eq!(records.is_empty(), !was_lost);
+        }
+    }
 
     #[test]
     fn restore_record_stays_finished_until_another_restore_replaces_it() {

@@ -177,8 +177,8 @@ async fn a_site_continues_after_a_purge_and_sends_what_a_later_restore_lacks() {
     shop.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_site_waits_for_a_keyspace_that_is_purged_right_after_its_loss() {
+/// A hub of three nodes, whose last node is the only voter of keyspace `orders`.
+async fn shop_with_one_voter() -> Shop {
     let hub = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
             settings.metrics_listen = Some(settings.listen);
@@ -191,7 +191,71 @@ async fn a_site_waits_for_a_keyspace_that_is_purged_right_after_its_loss() {
     for node in 0..3 {
         until_metric(&hub, node, "hansa_notes_total", "\"configured\"", 1).await;
     }
-    let mut shop = Shop::with_hub(hub, json!([{"may": ["upload"], "keyspace": "orders"}])).await;
+    Shop::with_hub(hub, json!([{"may": ["upload"], "keyspace": "orders"}])).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejected_purge_does_not_make_a_site_wait_after_a_later_purge() {
+    let mut shop = shop_with_one_voter().await;
+    shop.start_site(&[]).await;
+    shop.settled().await;
+    shop.stop_site().await;
+    let purge = v1::ApplyTopologyRequest {
+        purge: vec!["orders".to_owned()],
+        ..setting(&["keyspaces.orders=none"])
+    };
+    let invalid = v1::ApplyTopologyRequest {
+        accept_loss: vec!["unknown".to_owned()],
+        ..purge.clone()
+    };
+
+    shop.hub.stop(2).await;
+    becomes(true, async || {
+        let outcome = membership::apply(&shop.hub, 0, &invalid).await;
+        outcome.unwrap_err().contains("no node named")
+    })
+    .await;
+    shop.hub.restart(2).await;
+    // The first node must reach the voter before the purge, and the voter must vote.
+    becomes(true, async || {
+        let mut cluster = ClusterClient::new(shop.hub_channel());
+        let reply = cluster.check(v1::CheckRequest::default()).await.unwrap();
+        let statuses = reply
+            .into_inner()
+            .reports
+            .into_iter()
+            .filter_map(|it| it.status);
+        let voting = statuses.filter(|it| it.standing() == v1::Standing::Voting);
+        voting.count() == 3
+    })
+    .await;
+    let again = setting(&[
+        "keyspaces.orders.type=register",
+        "keyspaces.orders.shards=1",
+    ]);
+    for change in [purge, again] {
+        until(async || membership::apply(&shop.hub, 0, &change).await).await;
+    }
+
+    let mut site = shop.start_site(&[]).await;
+    order(&mut site, "a", "uploaded").await;
+    becomes(true, async || {
+        let request = v1::GetRequest {
+            keyspace: "orders".to_owned(),
+            key: "a".into(),
+            ..v1::GetRequest::default()
+        };
+        let mut hub = shop.hub.client(0).await;
+        let reply = hub.kv.get(request).await;
+        reply.is_ok_and(|it| it.into_inner().content.is_some())
+    })
+    .await;
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_waits_for_a_keyspace_that_is_purged_right_after_its_loss() {
+    let mut shop = shop_with_one_voter().await;
     let mut site = shop.start_site(&[]).await;
     shop.settled().await;
     order(&mut site, "a", "lost").await;
