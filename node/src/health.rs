@@ -123,22 +123,7 @@ impl Health {
         let is_site = membership
             .newest
             .is_some_and(|it| is_site_id(&it.cluster_id));
-        let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
-        if !replies().any(|reply| reply.strong_available && !is_closed(reply)) {
-            let what = match (replies().next(), replies().all(is_closed)) {
-                (None, _) => "no node is responding",
-                (_, true) if replies().any(|it| it.witness) => {
-                    "every responding node is drained or is a witness"
-                }
-                (_, true) => "every responding node is drained",
-                _ if is_site => "the site cannot serve strong requests",
-                _ if replies().any(|it| !is_closed(it) && reaches_majority(it)) => {
-                    "every responding node rejects strong requests for some keys"
-                }
-                _ => "no responding node that serves clients can reach a majority of regions",
-            };
-            findings.push((Severity::Critical, what.to_owned()));
-        }
+        findings.extend(strong_outage(answers, is_site));
         let (current, next) = membership.voters();
         let keyspaces = membership
             .newest
@@ -322,42 +307,35 @@ fn time_trouble(members: &[&StatusReply]) -> Option<(Severity, String)> {
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
 }
 
-/// Returns the problems that a node reports about itself and its peers.
-fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, String)> {
-    let node = &reply.node;
-    let mut wrong = Vec::new();
-    if role == Role::Removed {
-        let what = format!("{node} was removed from the cluster: stop it and remove its endpoint");
-        return vec![(Severity::Warning, what)];
+/// Returns the finding for a cluster in which no responding node serves strong requests.
+fn strong_outage(answers: &[Answer], is_site: bool) -> Option<(Severity, String)> {
+    let replies = || {
+        answers
+            .iter()
+            .filter_map(|(_, answer)| answer.as_ref().ok())
+    };
+    let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
+    if replies().any(|reply| reply.strong_available && !is_closed(reply)) {
+        return None;
     }
-    if role == Role::Unlisted {
-        wrong.push(format!(
-            "{node} is not in the cluster's topology: add it, or stop it and remove its endpoint"
-        ));
-    }
-    let serves_regional = reply.levels.iter().any(|it| it == "regional");
-    if !reply.strong_available && !is_site_id(&reply.cluster_id) {
-        wrong.push(match reaches_majority(reply) {
-true => format!("{node} cannot reach enough replicas of some shards, and rejects strong requests for them"),
-false if serves_regional => format!("{node} cannot reach a majority of regions, but serves level regional"),
-false => format!("{node} cannot reach a majority of regions"),
-});
-    }
-    // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is reported
-    // in that case, unless `awaiting` reports that the node is also recovering lost data.
-    if reply.standing() != Standing::Voting
-        && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
-    {
-        let why = match reply.awaiting.as_str() {
-            "" if reply.uptime_ms < STARTUP_MS && reply.damage.is_empty() => "it has just started",
-            "" => "its peers have not yet confirmed that its data is complete",
-            why => why,
-        };
-        wrong.push(match serves_regional {
-            true => format!("{node} is voting only within its region: {why}"),
-            false => format!("{node} is not voting: {why}"),
-        });
-    }
+    let what = match (replies().next(), replies().all(is_closed)) {
+        (None, _) => "no node is responding",
+        (_, true) if replies().any(|it| it.witness) => {
+            "every responding node is drained or is a witness"
+        }
+        (_, true) => "every responding node is drained",
+        _ if is_site => "the site cannot serve strong requests",
+        _ if replies().any(|it| !is_closed(it) && reaches_majority(it)) => {
+            "every responding node rejects strong requests for some keys"
+        }
+        _ => "no responding node that serves clients can reach a majority of regions",
+    };
+    Some((Severity::Critical, what.to_owned()))
+}
+
+/// Returns the problems of a node's own disk, clock, certificates and data.
+fn local_problems(reply: &StatusReply) -> Vec<String> {
+    let (node, mut wrong) = (&reply.node, Vec::new());
     if reply.drained {
         wrong.push(format!("{node} is drained"));
     }
@@ -386,6 +364,12 @@ false => format!("{node} cannot reach a majority of regions"),
             reply.stuck_keyspaces.join(", ")
         ));
     }
+    wrong
+}
+
+/// Returns the problems that a node has with its peers.
+fn peer_problems(reply: &StatusReply, stale: Duration) -> Vec<String> {
+    let (node, mut wrong) = (&reply.node, Vec::new());
     for peer in &reply.peers {
         let other = &peer.node;
         let late = peer.staleness_ms.map(Duration::from_millis);
@@ -402,6 +386,51 @@ false => format!("{node} cannot reach a majority of regions"),
             wrong.push(format!("{node} is {late} s behind {other}"));
         }
     }
+    wrong
+}
+
+/// Returns the problems that a node reports about itself and its peers.
+fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, String)> {
+    let node = &reply.node;
+    let mut wrong = Vec::new();
+    if role == Role::Removed {
+        let what = format!("{node} was removed from the cluster: stop it and remove its endpoint");
+        return vec![(Severity::Warning, what)];
+    }
+    if role == Role::Unlisted {
+        wrong.push(format!(
+            "{node} is not in the cluster's topology: add it, or stop it and remove its endpoint"
+        ));
+    }
+    let serves_regional = reply.levels.iter().any(|it| it == "regional");
+    if !reply.strong_available && !is_site_id(&reply.cluster_id) {
+        wrong.push(match reaches_majority(reply) {
+            true => format!(
+                "{node} cannot reach enough replicas of some shards, and rejects strong requests for them"
+            ),
+            false if serves_regional => {
+                format!("{node} cannot reach a majority of regions, but serves level regional")
+            }
+            false => format!("{node} cannot reach a majority of regions"),
+        });
+    }
+    // After a disk failure, a node reopens its replica, which then stays in its non-voting startup state. Only the disk problem is reported
+    // in that case, unless `awaiting` reports that the node is also recovering lost data.
+    if reply.standing() != Standing::Voting
+        && (reply.disk_trouble.is_empty() || !reply.awaiting.is_empty())
+    {
+        let why = match reply.awaiting.as_str() {
+            "" if reply.uptime_ms < STARTUP_MS && reply.damage.is_empty() => "it has just started",
+            "" => "its peers have not yet confirmed that its data is complete",
+            why => why,
+        };
+        wrong.push(match serves_regional {
+            true => format!("{node} is voting only within its region: {why}"),
+            false => format!("{node} is not voting: {why}"),
+        });
+    }
+    wrong.extend(local_problems(reply));
+    wrong.extend(peer_problems(reply, stale));
     let warning = |what| (Severity::Warning, what);
     let lost = reply.lost_keyspaces.iter();
     let lost = lost.map(|it| (Severity::Critical, it.message.clone()));

@@ -517,15 +517,8 @@ struct OpenedStore {
     is_verified: bool,
 }
 
-/// Opens and checks an existing store.
-fn look(
-    plan: Plan<'_>,
-    keys: Keys<'_>,
-    verification: Verification,
-    healing: &Healing,
-    identity: &Identity,
-    stop: &AtomicBool,
-) -> Result<OpenedStore, StoreProblem> {
+/// Checks that the data directory has a store that the node may use.
+fn check_present(plan: Plan<'_>, identity: &Identity) -> Result<(), StoreProblem> {
     if let Some(renewal) = Renewal::awaiting(plan)? {
         return Err(StoreProblem::Outdated(renewal));
     }
@@ -544,6 +537,41 @@ fn look(
     if !exists {
         return Err(StoreProblem::Missing);
     }
+    Ok(())
+}
+
+/// Opens the sequence file, restores the batches that the store lacks from it, and makes the store durable.
+fn redo_from_sequence_file(
+    plan: Plan<'_>,
+    store: &dyn Store,
+) -> Result<SequenceFile, StoreProblem> {
+    let sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
+        SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
+        error => error.into(),
+    })?;
+    // These must be the first writes, because the store accepts a copy only as its next batch.
+    if !DiskRules::of_process().broken(DiskMutant::CopyNotRedone) {
+        for record in sequence.records_to_redo()? {
+            if store.redo(&record).map_err(|error| unusable(plan, error))? {
+                tracing::info!("restored the store's last batch from the sequence file");
+            }
+        }
+    }
+    // Sync the store, because data that the engine recovered after the process was killed may be only in the page cache.
+    store.sync()?;
+    Ok(sequence)
+}
+
+/// Opens and checks an existing store.
+fn look(
+    plan: Plan<'_>,
+    keys: Keys<'_>,
+    verification: Verification,
+    healing: &Healing,
+    identity: &Identity,
+    stop: &AtomicBool,
+) -> Result<OpenedStore, StoreProblem> {
+    check_present(plan, identity)?;
     // Check for a failed write first, because opening the store clears its failure marker.
     if has_failed(&plan.store_path()) {
         try_mark_suspect(plan.dir);
@@ -560,20 +588,7 @@ fn look(
         false => heal::prepare(plan, healing, identity.start, is_thorough, stop)?,
     };
     let store = open_store(plan, keys).map_err(|error| unusable(plan, error))?;
-    let mut sequence = SequenceFile::open(&plan.sequence_path()).map_err(|error| match error {
-        SequenceError::Missing | SequenceError::Damaged => StoreProblem::Damaged(error.to_string()),
-        error => error.into(),
-    })?;
-    // These must be the first writes, because the store accepts a copy only as its next batch.
-    if !rules.broken(DiskMutant::CopyNotRedone) {
-        for record in sequence.records_to_redo()? {
-            if store.redo(&record).map_err(|error| unusable(plan, error))? {
-                tracing::info!("restored the store's last batch from the sequence file");
-            }
-        }
-    }
-    // Sync the store, because data that the engine recovered after the process was killed may be only in the page cache.
-    store.sync()?;
+    let mut sequence = redo_from_sequence_file(plan, &*store)?;
     if let Prepared::Replaced(intent) = &prepared {
         heal::finish(
             plan,

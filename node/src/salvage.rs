@@ -12,7 +12,7 @@ use hansa_backup::format::Keyspace;
 use hansa_backup::page::PageBuilder;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Moves, Placement};
-use hansa_consistency::key::{KeyspaceId, NodeId, Row, ShardId};
+use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
@@ -206,43 +206,13 @@ impl Source {
         let (mut rows, mut shards_elsewhere, cluster) = (0, 0, self.names.cluster());
         for (id, keyspace) in self.saved() {
             for index in 0..keyspace.shards as u16 {
-                let (shard, mut page) = (
-                    ShardId {
-                        keyspace: id,
-                        index,
-                    },
-                    PageBuilder::new(cluster),
-                );
-                shards_elsewhere += usize::from(!held.contains(&shard));
-                // If this node is the shard's only voter, every strong write that it has accepted (`Family::Slot`) is chosen, even if
-                // the row does not include the write yet. So also read the accepted values of those shards.
-                let families = [(Family::Data, &held), (Family::Slot, &own)];
-                let mut shown: HashMap<u128, Ballot> = HashMap::new();
-                for (family, _) in families.into_iter().filter(|it| it.1.contains(&shard)) {
-                    while let Some((row, state, ballot)) = reader.next(family, shard)? {
-                        let name = xxh3_128(row.as_bytes());
-                        if family == Family::Slot && shown.get(&name) >= Some(&ballot) {
-                            continue;
-                        }
-                        shown.extend(
-                            (own.contains(&shard) && ballot != Ballot::ZERO)
-                                .then_some((name, ballot)),
-                        );
-                        if page.is_full() {
-                            pages(
-                                std::mem::replace(&mut page, PageBuilder::new(cluster)).finish(),
-                            )?;
-                        }
-                        if let Some(parts) = row.parts().filter(|_| !row.is_internal()) {
-                            page.put(&parts, &state);
-                            rows += 1;
-                        }
-                    }
-                }
-                pages(ShardPage {
-                    last: true,
-                    ..page.finish()
-                })?;
+                let shard = ShardId {
+                    keyspace: id,
+                    index,
+                };
+                let (is_held, is_own) = (held.contains(&shard), own.contains(&shard));
+                shards_elsewhere += usize::from(!is_held);
+                rows += reader.read_shard(cluster, shard, is_held, is_own, pages)?;
             }
         }
         let mut incarnations: BTreeSet<u32> = self.incarnation.into_iter().collect();
@@ -285,6 +255,43 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
+    /// Passes the pages of a shard to `pages`, and returns the number of rows. `is_own` says whether this node is the only voter.
+    fn read_shard(
+        &mut self,
+        cluster: ClusterId,
+        shard: ShardId,
+        is_held: bool,
+        is_own: bool,
+        pages: &mut Pages<'_>,
+    ) -> Result<u64, String> {
+        let (mut page, mut rows) = (PageBuilder::new(cluster), 0);
+        // If this node is the shard's only voter, every strong write that it has accepted (`Family::Slot`) is chosen, even if
+        // the row does not include the write yet. So also read the accepted values of those shards.
+        let families = [(Family::Data, is_held), (Family::Slot, is_own)];
+        let mut shown: HashMap<u128, Ballot> = HashMap::new();
+        for (family, _) in families.into_iter().filter(|it| it.1) {
+            while let Some((row, state, ballot)) = self.next(family, shard)? {
+                let name = xxh3_128(row.as_bytes());
+                if family == Family::Slot && shown.get(&name) >= Some(&ballot) {
+                    continue;
+                }
+                shown.extend((is_own && ballot != Ballot::ZERO).then_some((name, ballot)));
+                if page.is_full() {
+                    pages(std::mem::replace(&mut page, PageBuilder::new(cluster)).finish())?;
+                }
+                if let Some(parts) = row.parts().filter(|_| !row.is_internal()) {
+                    page.put(&parts, &state);
+                    rows += 1;
+                }
+            }
+        }
+        pages(ShardPage {
+            last: true,
+            ..page.finish()
+        })?;
+        Ok(rows)
+    }
+
     /// The next row of a shard with its state and its newest ballot. In the family `Slot`, which holds the acceptor state of strong
     /// writes, the returned state is the value that this node has accepted for the row.
     fn next(

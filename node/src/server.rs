@@ -341,6 +341,62 @@ impl StopReason {
     }
 }
 
+/// Starts the thread that compacts the store and erases data from it.
+fn start_maintenance(
+    settings: &Settings,
+    store: &Arc<dyn Store>,
+    keys: Option<Arc<Keyring>>,
+    names: &LiveNames,
+    me: NodeId,
+    metrics: &Arc<Metrics>,
+    compactions: &Arc<Compactions>,
+) -> Result<BackgroundThread, ServeError> {
+    let (metrics, requests) = (Arc::clone(metrics), Arc::clone(compactions));
+    let report_size = move |bytes| metrics.set_store_bytes(bytes);
+    let mut eraser = crate::residency::eraser(names, me);
+    let erase = move |store: &dyn Store| {
+        eraser(store);
+        requests.erasures().serve(store);
+    };
+    let (store, compactions) = (Arc::clone(store), Arc::clone(compactions));
+    maintenance::start(
+        store,
+        keys,
+        &settings.data_dir,
+        compactions,
+        report_size,
+        erase,
+    )
+    .map_err(start_error("starting maintenance"))
+}
+
+/// Does the work that the reason for stopping requires before the store closes. Returns how the next startup may heal the store.
+async fn prepare_next_start(
+    end: StopReason,
+    settings: &Settings,
+    store: &Arc<dyn Store>,
+    me: NodeId,
+    maintenance: &mut BackgroundThread,
+) -> Result<Healing, ServeError> {
+    match end {
+        StopReason::Damaged(tables) => return Ok(Healing::Approved(tables)),
+        StopReason::SpaceFreed => {}
+        StopReason::Failed(part) => return Err(ServeError::Ended(part)),
+        StopReason::Outdated(eviction) => {
+            begin_renewal(settings, Arc::clone(store), me, eviction).await?
+        }
+        StopReason::Offered(offered) => take_offered(settings, Arc::clone(store), offered).await?,
+        StopReason::Requested => {
+            store.begin_close();
+            let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
+            if merged.is_err() {
+                tracing::warn!("compaction did not finish before the shutdown timeout");
+            }
+        }
+    }
+    Ok(Healing::IfHarmless)
+}
+
 /// Serves from the store in the data directory. If the node restarts, returns the inputs of its next startup.
 async fn serve_store(
     settings: &Settings,
@@ -377,26 +433,10 @@ async fn serve_store(
         observer: Arc::clone(&metrics) as Arc<dyn Observer>,
     })
     .map_err(start_error("starting the driver"))?;
-    let (keys, dir, told) = (node.keys.clone(), &settings.data_dir, Arc::clone(&metrics));
-    let tell_size = move |bytes| told.set_store_bytes(bytes);
     let compactions = Arc::<Compactions>::default();
-    let (mut eraser, requests) = (
-        crate::residency::eraser(names, me),
-        Arc::clone(&compactions),
-    );
-    let erase = move |store: &dyn Store| {
-        eraser(store);
-        requests.erasures().serve(store);
-    };
-    let maintenance = maintenance::start(
-        Arc::clone(&store),
-        keys,
-        dir,
-        Arc::clone(&compactions),
-        tell_size,
-        erase,
-    );
-    let mut maintenance = maintenance.map_err(start_error("starting maintenance"))?;
+    let keys = node.keys.clone();
+    let mut maintenance =
+        start_maintenance(settings, &store, keys, names, me, &metrics, &compactions)?;
     let sockets = listeners.try_clone();
     let sockets = sockets.map_err(start_error("duplicating the listening sockets"))?;
     let handle = driver.handle();
@@ -441,25 +481,7 @@ async fn serve_store(
     running.stop(driver).await?;
     // The scrub stops after its current batch, so this times out only if the disk does not respond.
     let _ = timeout(STOP_WITHIN, scrub.stop()).await;
-    let mut healing = Healing::IfHarmless;
-    match end {
-        StopReason::Damaged(tables) => {
-            healing = Healing::Approved(tables);
-        }
-        StopReason::SpaceFreed => {}
-        StopReason::Failed(part) => return Err(ServeError::Ended(part)),
-        StopReason::Outdated(eviction) => {
-            begin_renewal(settings, Arc::clone(&store), me, eviction).await?
-        }
-        StopReason::Offered(offered) => take_offered(settings, Arc::clone(&store), offered).await?,
-        StopReason::Requested => {
-            store.begin_close();
-            let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
-            if merged.is_err() {
-                tracing::warn!("compaction did not finish before the shutdown timeout");
-            }
-        }
-    }
+    let healing = prepare_next_start(end, settings, &store, me, &mut maintenance).await?;
     close(store).await;
     Ok(sockets.map(|it| (it, healing)))
 }

@@ -115,16 +115,7 @@ impl Edge {
         let (status, disk) = (self.driver.status(), self.driver.condition());
         let time = self.driver.time_status();
         let answers = self.disk_answers();
-        let keyspaces = names.named_keyspaces();
         let votes = status.standing == Standing::Voting && disk == Condition::Serving && answers;
-        let down = status
-            .peers
-            .iter()
-            .filter(|it| !it.reachable || !it.votes || it.evicted);
-        let down = down
-            .map(|it| it.node)
-            .chain((!votes).then_some(self.node))
-            .collect();
         let hub = self.hub_status();
         let hub = hub.as_ref().map(HubProblems::of).unwrap_or_default();
         v1::StatusReply {
@@ -173,19 +164,7 @@ impl Edge {
             healed: self.metrics.verification.healed(),
             hub_warnings: [hub.warnings, self.site_warnings()].concat(),
             hub_failures: hub.failures,
-            disk_trouble: match disk {
-                Condition::Serving if answers => String::new(),
-                Condition::Serving => "the disk is not responding".to_owned(),
-                Condition::DiskFull => {
-                    format!("the disk is full{}", self.driver.shortage_figures())
-                }
-                Condition::DiskFailed(why) => why.to_string(),
-                Condition::Outdated(_) => {
-                    "the node's region was evicted, so the node is rebuilding its data from \
-                     scratch"
-                        .to_owned()
-                }
-            },
+            disk_trouble: self.disk_trouble(&disk, answers),
             clock_trouble: clocks::clock_trouble(status.clock_off_ms, status.clock_ahead, &time),
             time_trouble: clocks::time_trouble(&time, status.peers.is_empty()),
             time_lead_ms: Some(time.lead_ms),
@@ -198,21 +177,55 @@ impl Edge {
             trips: self.admin.trips.between(names, &status),
             drained: self.is_drained(),
             witness: self.is_witness(names),
-            keyspaces: keyspaces
-                .map(|(id, keyspace)| v1::KeyspaceStatus {
-                    keyspace: keyspace.name.clone(),
-                    shards: self.held_shards(id).count() as u32,
-                    voting_regions: voting_regions(names, id),
-                    regions: names.listed_holders(id),
-                    replicas: names
-                        .topology()
-                        .keyspace(id)
-                        .map_or(0, |it| it.replicas.into()),
-                    quorum: placement::keyspace_quorum(names, id, &down),
-                })
-                .collect(),
+            keyspaces: self.keyspace_statuses(names, &status.peers, votes),
             ..membership(names, self.node)
         }
+    }
+
+    /// Describes why the disk does not accept writes. The text is empty if it does.
+    fn disk_trouble(&self, disk: &Condition, answers: bool) -> String {
+        match disk {
+            Condition::Serving if answers => String::new(),
+            Condition::Serving => "the disk is not responding".to_owned(),
+            Condition::DiskFull => {
+                format!("the disk is full{}", self.driver.shortage_figures())
+            }
+            Condition::DiskFailed(why) => why.to_string(),
+            Condition::Outdated(_) => {
+                "the node's region was evicted, so the node is rebuilding its data from scratch"
+                    .to_owned()
+            }
+        }
+    }
+
+    /// Describes each keyspace. `votes` says whether this node counts toward its quorums.
+    fn keyspace_statuses(
+        &self,
+        names: &Names,
+        peers: &[replica::PeerStatus],
+        votes: bool,
+    ) -> Vec<v1::KeyspaceStatus> {
+        let down = peers
+            .iter()
+            .filter(|it| !it.reachable || !it.votes || it.evicted);
+        let down = down
+            .map(|it| it.node)
+            .chain((!votes).then_some(self.node))
+            .collect();
+        names
+            .named_keyspaces()
+            .map(|(id, keyspace)| v1::KeyspaceStatus {
+                keyspace: keyspace.name.clone(),
+                shards: self.held_shards(id).count() as u32,
+                voting_regions: voting_regions(names, id),
+                regions: names.listed_holders(id),
+                replicas: names
+                    .topology()
+                    .keyspace(id)
+                    .map_or(0, |it| it.replicas.into()),
+                quorum: placement::keyspace_quorum(names, id, &down),
+            })
+            .collect()
     }
 
     /// The names of the keyspaces with locks of a transaction that this node has recently failed to recover.
@@ -326,18 +339,10 @@ impl Edge {
             nodes: region.nodes.iter().map(node_info).collect(),
             witness: described.witnesses.contains(&region.name),
         };
-        let read_only = |name: &String| {
-            let own = described.protections.get(name).into_iter();
-            own.flat_map(|it| it.read_only.iter().cloned()).collect()
-        };
-        let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
-        let policies = names.named_keyspaces().filter_map(with_policy);
         let dropped = |(name, kept_until_ms): (&str, u64)| v1::DroppedKeyspace {
             name: name.to_owned(),
             kept_until_ms,
         };
-        let name_of =
-            |id: Option<KeyspaceId>| id.map_or("", |id| names.keyspace_name(id)).to_owned();
         v1::TopologyReply {
             cluster_id: names.cluster_id().to_owned(),
             epoch: names.epoch(),
@@ -352,31 +357,44 @@ impl Edge {
             may_apply: self.driver.status().may_configure,
             regions: described.topology.regions.iter().map(region_info).collect(),
             joining: joining.iter().map(region_info).collect(),
-            keyspaces: policies
-                .map(|(id, (policy, keyspace))| v1::KeyspaceInfo {
-                    name: keyspace.name.clone(),
-                    r#type: match keyspace.holds_keys {
-                        true => KEYS_TYPE.to_owned(),
-                        false => value_type_name(policy.value_type).to_owned(),
-                    },
-                    restricted: keyspace.restricted,
-                    part_of: name_of(keyspace.part_of),
-                    prefix: keyspace.prefix.clone(),
-                    encrypted_by: name_of(keyspace.encrypted_by),
-                    regions: names.listed_holders(id),
-                    read_only: read_only(&keyspace.name),
-                    regional: names.topology().is_regional(id),
-                    replicas: u32::from(policy.replicas),
-                    shards: u32::from(policy.shards),
-                    default_level: self.default_levels().of(id).name().to_owned(),
-                    topology_level: keyspace.default_level.name().to_owned(),
-                    mixing: mixing_name(policy.mixing).to_owned(),
-                    ttl_ms: policy.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
-                    restore: self.restore_of(id),
-                    number: Some(u32::from(id.0)),
-                })
-                .collect(),
+            keyspaces: self.keyspace_infos(names),
         }
+    }
+
+    fn keyspace_infos(&self, names: &Names) -> Vec<v1::KeyspaceInfo> {
+        let described = names.described();
+        let read_only = |name: &String| {
+            let own = described.protections.get(name).into_iter();
+            own.flat_map(|it| it.read_only.iter().cloned()).collect()
+        };
+        let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
+        let policies = names.named_keyspaces().filter_map(with_policy);
+        let name_of =
+            |id: Option<KeyspaceId>| id.map_or("", |id| names.keyspace_name(id)).to_owned();
+        policies
+            .map(|(id, (policy, keyspace))| v1::KeyspaceInfo {
+                name: keyspace.name.clone(),
+                r#type: match keyspace.holds_keys {
+                    true => KEYS_TYPE.to_owned(),
+                    false => value_type_name(policy.value_type).to_owned(),
+                },
+                restricted: keyspace.restricted,
+                part_of: name_of(keyspace.part_of),
+                prefix: keyspace.prefix.clone(),
+                encrypted_by: name_of(keyspace.encrypted_by),
+                regions: names.listed_holders(id),
+                read_only: read_only(&keyspace.name),
+                regional: names.topology().is_regional(id),
+                replicas: u32::from(policy.replicas),
+                shards: u32::from(policy.shards),
+                default_level: self.default_levels().of(id).name().to_owned(),
+                topology_level: keyspace.default_level.name().to_owned(),
+                mixing: mixing_name(policy.mixing).to_owned(),
+                ttl_ms: policy.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
+                restore: self.restore_of(id),
+                number: Some(u32::from(id.0)),
+            })
+            .collect()
     }
 
     async fn keyspace_digest(

@@ -284,14 +284,11 @@ impl Edge {
             }
             if query.select == RangeSelect::PartitionKeys {
                 rows.dedup_by(|row, before| row.key == before.key);
-                // Skip the remaining rows of the last partition key that was found. Then size the next read by the number of keys
-                // found, so that it fetches many rows if partitions are small, and few rows if they are large.
                 if let Some(last) = rows.last() {
-                    let first = target.any_row(&last.key, b"", None)?;
-                    let partition = KeyRange::sort_keys(&first, b"", UNBOUNDED);
-                    next = next.map(|it| it.max(partition.end().clone()));
-                    next = next.filter(|it| it < range.end());
+                    next = skip_partition(target, last, next, &range)?;
                 }
+                // Size the next read by the number of keys found, so that it fetches many rows if partitions are small, and few rows if
+                // they are large.
                 if next.is_some() {
                     let found = if rows.is_empty() { probe } else { rows.len() };
                     probe = (2 * found).min(SCAN_ROWS_MAX);
@@ -405,6 +402,19 @@ impl Page {
         });
         self.rows.extend(selected);
     }
+}
+
+/// Moves the position `next` past the remaining rows of the partition of `last`. Returns `None` if `range` ends there.
+fn skip_partition(
+    target: Target,
+    last: &v1::ScanRow,
+    next: Option<Bytes>,
+    range: &KeyRange,
+) -> Result<Option<Bytes>, Failure> {
+    let first = target.any_row(&last.key, b"", None)?;
+    let partition = KeyRange::sort_keys(&first, b"", UNBOUNDED);
+    let next = next.map(|it| it.max(partition.end().clone()));
+    Ok(next.filter(|it| it < range.end()))
 }
 
 /// Converts stored rows to the rows that a client sees.

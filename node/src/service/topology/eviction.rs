@@ -16,6 +16,11 @@ use crate::limits::{EVICTED_WITHIN, STATUS_INTERVAL};
 use crate::service::Edge;
 use crate::settings::Names;
 
+fn is_region_evicted(status: &Status, region: RegionId) -> bool {
+    let mut peers = status.peers.iter().filter(|it| it.region == region);
+    peers.all(|it| it.evicted)
+}
+
 impl Edge {
     /// Evicts a region and records the request in the audit log.
     pub(crate) async fn serve_evict_region(
@@ -36,15 +41,14 @@ impl Edge {
         .await
     }
 
-    /// Evicts a region, and returns when the eviction is in effect on this node.
-    async fn evict_region(&self, request: &v1::EvictRegionRequest) -> Result<(), Failure> {
+    /// Returns the requested region if it may be evicted.
+    fn check_eviction(&self, request: &v1::EvictRegionRequest) -> Result<RegionId, Failure> {
         let names = self.names();
         let refused = |message: String| Err(Failure::invalid("region", message));
         let Some(region) = names.region(&request.region) else {
             return refused("the topology has no region with this name".to_owned());
         };
-        let driver = &self.driver;
-        let status = driver.status();
+        let status = self.driver.status();
         if region == status.region {
             return refused(
                 "a node cannot evict its own region; send the request to a node in another region"
@@ -76,12 +80,8 @@ impl Edge {
                            regions back first";
             return refused(message.to_owned());
         }
-        let is_evicted = || {
-            let status = driver.status();
-            status.peers.iter().filter(of_it).all(|it| it.evicted)
-        };
         let lost = needed_lost_nodes(&names, &status.peers, region);
-        if !lost.is_empty() && !is_evicted() {
+        if !lost.is_empty() && !is_region_evicted(&status, region) {
             let nodes: Vec<&str> = lost.iter().map(|it| names.node_name(*it)).collect();
             return refused(format!(
                 "without this region, at least one keyspace would have no majority, because some nodes have lost data ({}); nothing \
@@ -89,6 +89,13 @@ impl Edge {
                 nodes.join(", ")
             ));
         }
+        Ok(region)
+    }
+
+    /// Evicts a region, and returns when the eviction is in effect on this node.
+    async fn evict_region(&self, request: &v1::EvictRegionRequest) -> Result<(), Failure> {
+        let (region, driver) = (self.check_eviction(request)?, &self.driver);
+        let is_evicted = || is_region_evicted(&driver.status(), region);
         let mut turn = self.lock_for_change().await?;
         // If another change is decided first, propose the eviction again.
         while let Some(known) = turn.newest().filter(|_| !is_evicted()) {
@@ -96,7 +103,7 @@ impl Edge {
             driver.evict(region);
             turn.version_after(known.version).await?;
         }
-        let told = async {
+        let evicted = async {
             while !is_evicted() {
                 driver.evict(region);
                 tokio::time::sleep(STATUS_INTERVAL).await;
@@ -109,7 +116,7 @@ impl Edge {
             failure.applied = Applied::Maybe;
             failure
         };
-        tokio::time::timeout(EVICTED_WITHIN, told)
+        tokio::time::timeout(EVICTED_WITHIN, evicted)
             .await
             .map_err(late)
     }

@@ -124,23 +124,7 @@ impl Names {
             });
         }
         let stored = all.dropped.among(described);
-        let stored_ids: BTreeMap<&str, KeyspaceId> = (stored.topology.keyspaces.iter())
-            .map(|it| it.name.as_str())
-            .zip((0..).map(KeyspaceId))
-            .collect();
-        let (policies, keyspaces): (Vec<Keyspace>, Vec<KeyspaceNames>) =
-            (stored.topology.keyspaces.iter())
-                .map(|it| policy(&stored_ids, &all.regions, &stored.protections, it))
-                .collect::<Option<Vec<_>>>()
-                .ok_or_else(|| {
-                    Problem::new(
-                        "keyspaces",
-                        "a keyspace setting has an unknown value",
-                        "check the topology file",
-                    )
-                })?
-                .into_iter()
-                .unzip();
+        let (policies, keyspaces) = keyspace_policies(&stored, &all.regions)?;
         let (mut keyspace_ids, mut named_ids) = (BTreeMap::new(), Vec::new());
         for (id, it) in (0..).map(KeyspaceId).zip(&keyspaces) {
             if !all.dropped.has(usize::from(id.0)) {
@@ -596,6 +580,28 @@ fn read_only(stored: &TopologySpec, regions: &[String]) -> BTreeSet<(KeyspaceId,
         all.extend(regions.filter(|it| own.contains(it.1)).map(|it| (id, it.0)));
     }
     all
+}
+
+/// The policy and the names of each keyspace, in the order of their numbers.
+fn keyspace_policies(
+    stored: &TopologySpec,
+    regions: &[String],
+) -> Result<(Vec<Keyspace>, Vec<KeyspaceNames>), SettingsError> {
+    let stored_ids: BTreeMap<&str, KeyspaceId> = (stored.topology.keyspaces.iter())
+        .map(|it| it.name.as_str())
+        .zip((0..).map(KeyspaceId))
+        .collect();
+    let policies = (stored.topology.keyspaces.iter())
+        .map(|it| policy(&stored_ids, regions, &stored.protections, it))
+        .collect::<Option<Vec<_>>>()
+        .ok_or_else(|| {
+            Problem::new(
+                "keyspaces",
+                "a keyspace setting has an unknown value",
+                "check the topology file",
+            )
+        })?;
+    Ok(policies.into_iter().unzip())
 }
 
 fn policy(

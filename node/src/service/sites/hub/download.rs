@@ -65,6 +65,23 @@ fn copy_of(change: &RowChange, previous: Option<&RowChange>) -> Result<v1::SiteR
     })
 }
 
+/// Validates the counters that a request names.
+fn check_counters(target: Target, request: &v1::DownloadRequest) -> Result<(), Failure> {
+    let is_foreign = request
+        .counters
+        .iter()
+        .any(|it| !it.key.starts_with(&request.prefix));
+    if target.policy.value_type != ValueType::Counter
+        || request.counters.len() > COUNTERS_MAX
+        || is_foreign
+    {
+        let message =
+            format!("a request can name at most {COUNTERS_MAX} counters, all under its prefix");
+        return Err(Failure::invalid("counters", message));
+    }
+    Ok(())
+}
+
 impl Edge {
     /// Serves `Sites.Download`. The caller's permission is checked again before the reply is sent.
     pub(crate) async fn serve_download(
@@ -101,8 +118,7 @@ impl Edge {
         target: Target,
         request: &v1::DownloadRequest,
     ) -> Result<v1::DownloadReply, Failure> {
-        let began = self.driver.monotonic();
-        let mut changes = v1::ChangesRequest {
+        let changes = v1::ChangesRequest {
             keyspace: self.names().keyspace_name(target.id).to_owned(),
             key_prefix: request.prefix.clone(),
             from: Some(match request.cursor.is_empty() {
@@ -119,84 +135,95 @@ impl Edge {
             }),
             ..v1::ChangesRequest::default()
         };
-        let mut reply = v1::DownloadReply::default();
-        let times = if request.counters.is_empty() {
-            let memory = RequestMemory::current();
-            if let Some(memory) = &memory {
-                memory.release_while_idle();
-            }
-            // A long poll cannot hold a charge for its page. A page that does not fit is dropped, and read again with its charge.
-            let (served, cursor, rewound_cursor) = loop {
-                let read = self.page_of_changes(&changes).await?;
-                let bytes = charge_for(&read.0.page.changes);
-                let Some(memory) = memory.as_ref().filter(|it| !it.try_hold(bytes)) else {
-                    break read;
-                };
-                drop(read);
-                // The page may grow meanwhile.
-                if !memory.reserve_results(2 * bytes, MEMORY_WAIT_MAX).await {
-                    return Err(self.out_of_memory());
-                }
-                changes.wait_ms = 0;
-            };
-            let (page, waited) = (served.page, self.driver.monotonic() - began);
-            let previous = [None].into_iter().chain(page.changes.iter().map(Some));
-            let rows = page
-                .changes
-                .iter()
-                .zip(previous)
-                .map(|(it, previous)| copy_of(it, previous));
-            let staleness = served.staleness.filter(|_| !page.more);
-            reply = v1::DownloadReply {
-                rows: rows.collect::<Result<_, _>>()?,
-                cursor,
-                rewound_cursor,
-                more: page.more,
-                listing: page.cursor.place.is_some(),
-                lost: !page.lost.is_empty(),
-                complete_after_ms: staleness
-                    .map(|it| waited.as_millis() as i64 - it.as_millis() as i64 - 1),
-                ..reply
-            };
-            page.cursor.times
+        let (mut reply, times) = if request.counters.is_empty() {
+            self.download_page(changes).await?
         } else {
-            let is_foreign = request
-                .counters
-                .iter()
-                .any(|it| !it.key.starts_with(&request.prefix));
-            if target.policy.value_type != ValueType::Counter
-                || request.counters.len() > COUNTERS_MAX
-                || is_foreign
-            {
-                let message = format!(
-                    "a request can name at most {COUNTERS_MAX} counters, all under its prefix"
-                );
-                return Err(Failure::invalid("counters", message));
-            }
-            reply.rows.clone_from(&request.counters);
-            self.cursor_times(&changes)?
+            check_counters(target, request)?;
+            let reply = v1::DownloadReply {
+                rows: request.counters.clone(),
+                ..v1::DownloadReply::default()
+            };
+            (reply, self.cursor_times(&changes)?)
         };
         if target.policy.value_type == ValueType::Counter {
             let writer = SiteWriter::new(&user.name, request.site_id, request.instance);
-            let (deadline, times) = (self.after(READ_WITHIN), &times);
-            let rows = stream::iter(std::mem::take(&mut reply.rows)).map(|it| async move {
-                let row = target.any_row(&it.key, &it.sort, None)?;
-                let (state, expires_at) = self.counter_state(row, times, deadline).await?;
-                let Some(content) = counter_content(writer, state.as_ref(), Rules::default())
-                else {
-                    return Ok(None);
-                };
-                Ok::<_, Failure>(Some(v1::SiteRow {
-                    content: Some(content.convert()),
-                    expires_at_ms: wire::unix_ms(expires_at),
-                    ..it
-                }))
-            });
-            let rows: Vec<Option<v1::SiteRow>> = rows.buffered(ROWS_AT_ONCE).try_collect().await?;
-            reply.rows = rows.into_iter().flatten().collect();
+            reply.rows = self
+                .read_counters(target, writer, std::mem::take(&mut reply.rows), &times)
+                .await?;
         }
         reply.server_ms = self.driver.now().wall_ms;
         Ok(reply)
+    }
+
+    /// Reads the next page of changes. Also returns the timestamps of its cursor.
+    async fn download_page(
+        &self,
+        mut changes: v1::ChangesRequest,
+    ) -> Result<(v1::DownloadReply, Context), Failure> {
+        let began = self.driver.monotonic();
+        let memory = RequestMemory::current();
+        if let Some(memory) = &memory {
+            memory.release_while_idle();
+        }
+        // A long poll cannot hold a charge for its page. A page that does not fit is dropped, and read again with its charge.
+        let (served, cursor, rewound_cursor) = loop {
+            let read = self.page_of_changes(&changes).await?;
+            let bytes = charge_for(&read.0.page.changes);
+            let Some(memory) = memory.as_ref().filter(|it| !it.try_hold(bytes)) else {
+                break read;
+            };
+            drop(read);
+            // The page may grow meanwhile.
+            if !memory.reserve_results(2 * bytes, MEMORY_WAIT_MAX).await {
+                return Err(self.out_of_memory());
+            }
+            changes.wait_ms = 0;
+        };
+        let (page, waited) = (served.page, self.driver.monotonic() - began);
+        let previous = [None].into_iter().chain(page.changes.iter().map(Some));
+        let rows = page
+            .changes
+            .iter()
+            .zip(previous)
+            .map(|(it, previous)| copy_of(it, previous));
+        let staleness = served.staleness.filter(|_| !page.more);
+        let reply = v1::DownloadReply {
+            rows: rows.collect::<Result<_, _>>()?,
+            cursor,
+            rewound_cursor,
+            more: page.more,
+            listing: page.cursor.place.is_some(),
+            lost: !page.lost.is_empty(),
+            complete_after_ms: staleness
+                .map(|it| waited.as_millis() as i64 - it.as_millis() as i64 - 1),
+            ..v1::DownloadReply::default()
+        };
+        Ok((reply, page.cursor.times))
+    }
+
+    /// Reads counters again, and returns them in the form in which the site `writer` stores them.
+    async fn read_counters(
+        &self,
+        target: Target,
+        writer: SiteWriter,
+        counters: Vec<v1::SiteRow>,
+        times: &Context,
+    ) -> Result<Vec<v1::SiteRow>, Failure> {
+        let deadline = self.after(READ_WITHIN);
+        let rows = stream::iter(counters).map(|it| async move {
+            let row = target.any_row(&it.key, &it.sort, None)?;
+            let (state, expires_at) = self.counter_state(row, times, deadline).await?;
+            let Some(content) = counter_content(writer, state.as_ref(), Rules::default()) else {
+                return Ok(None);
+            };
+            Ok::<_, Failure>(Some(v1::SiteRow {
+                content: Some(content.convert()),
+                expires_at_ms: wire::unix_ms(expires_at),
+                ..it
+            }))
+        });
+        let rows: Vec<Option<v1::SiteRow>> = rows.buffered(ROWS_AT_ONCE).try_collect().await?;
+        Ok(rows.into_iter().flatten().collect())
     }
 
     /// Reads a counter's state and expiry time at a replica that has all changes up to `times`.

@@ -23,6 +23,39 @@ use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
 use crate::wire::unix_ms;
 
+/// The request for the change stream that serves a call.
+fn stream_request(request: v1::ReadLogRequest) -> v1::ChangesRequest {
+    let level = if request.by_region {
+        v1::Level::Eventual
+    } else {
+        v1::Level::Stable
+    };
+    v1::ChangesRequest {
+        keyspace: request.keyspace,
+        from: Some(request.cursor)
+            .filter(|it| !it.is_empty())
+            .map(From::Cursor),
+        options: Some(v1::RequestOptions {
+            level: level.into(),
+            ..v1::RequestOptions::default()
+        }),
+        ..v1::ChangesRequest::default()
+    }
+}
+
+/// Converts the changes of a page to the form that the caller can decode.
+fn logged_changes(changes: &[RowChange], by_region: bool) -> Result<Vec<LoggedChange>, Failure> {
+    let changes = changes.iter().map(logged_change);
+    let mut changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
+    if !by_region {
+        // The caller may have version 0.2.0, which cannot decode a tag.
+        for change in &mut changes {
+            change.transaction = None;
+        }
+    }
+    Ok(changes)
+}
+
 impl Edge {
     /// Authorizes, audits and serves `Admin.ReadLog`.
     pub(crate) async fn serve_read_log(
@@ -54,22 +87,7 @@ impl Edge {
             return Err(Failure::invalid("keyspace", message));
         }
         let by_region = request.by_region;
-        let level = if by_region {
-            v1::Level::Eventual
-        } else {
-            v1::Level::Stable
-        };
-        let request = v1::ChangesRequest {
-            keyspace: request.keyspace,
-            from: Some(request.cursor)
-                .filter(|it| !it.is_empty())
-                .map(From::Cursor),
-            options: Some(v1::RequestOptions {
-                level: level.into(),
-                ..v1::RequestOptions::default()
-            }),
-            ..v1::ChangesRequest::default()
-        };
+        let request = stream_request(request);
         let (reply_options, mut wanted) = self.parse_changes_request(&request, within)?;
         if wanted.start.reads_rows() {
             let message =
@@ -94,14 +112,7 @@ impl Edge {
         let served = served?;
         let has_cursor = by_region && self.has_passed_changes(&reply_options, &wanted);
         let (names, page) = (self.names(), &served.page);
-        let changes = page.changes.iter().map(logged_change);
-        let mut changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
-        if !by_region {
-            // The caller may have version 0.2.0, which cannot decode a tag.
-            for change in &mut changes {
-                change.transaction = None;
-            }
-        }
+        let changes = logged_changes(&page.changes, by_region)?;
         let tags = changes.iter().filter_map(|it| it.transaction);
         let last_transaction_ms = tags.map(|it| it.id.started.ms()).max().unwrap_or(0);
         // The stream is complete up to the oldest of the cursor's per-region timestamps. Consider only the regions that write the
