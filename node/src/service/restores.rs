@@ -135,12 +135,9 @@ impl Edge {
             ));
         }
         let edit = |catalog: &mut Catalog| {
-            // A purged keyspace has no regions.
+            // A purged keyspace keeps its record as long as its name, because an offline site knows the keyspace by the record's ID.
             let names = self.names();
-            catalog.restores.retain(|it| {
-                let policy = names.topology().keyspace(it);
-                policy.is_none_or(|it| !it.regions.is_empty())
-            });
+            catalog.restores.retain(|it| !names.is_placeholder(it));
             Ok(catalog.restores.set(id, record))
         };
         self.change_catalog(edit).await?;

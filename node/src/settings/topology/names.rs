@@ -476,6 +476,11 @@ impl Names {
         })
     }
 
+    /// Whether a keyspace was purged so long ago that the configuration no longer has its name (`dropped.rs`).
+    pub(crate) fn is_placeholder(&self, id: KeyspaceId) -> bool {
+        self.keyspace_name(id).starts_with('#')
+    }
+
     /// The regions that hold a keyspace.
     pub fn holders(&self, id: KeyspaceId) -> &[RegionId] {
         self.topology.keyspace(id).map_or(&[], |it| &it.regions)

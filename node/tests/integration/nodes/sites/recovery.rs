@@ -177,6 +177,49 @@ async fn a_site_continues_after_a_purge_and_sends_what_a_later_restore_lacks() {
     shop.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_continues_after_the_purge_of_a_restored_keyspace_and_an_unrelated_restore() {
+    let counters = json!({"may": ["download"], "keyspace": "counter"});
+    let mut shop = Shop::with_grants(json!([counters]), |_| {}).await;
+    create(&shop, "orders", "register").await;
+    shop.grant(json!([counters, {"may": ["upload"], "keyspace": "orders"}]))
+        .await;
+    let (mut hub, mut admin) = (
+        shop.hub.client(0).await,
+        AdminClient::new(shop.hub_channel()),
+    );
+    let record = |keyspace: &str| v1::RecordRestoreRequest {
+        keyspace: keyspace.to_owned(),
+        restore: Some(v1::KeyspaceRestore {
+            id: 1,
+            cluster: "old".to_owned(),
+            keyspace: keyspace.to_owned(),
+            ..v1::KeyspaceRestore::default()
+        }),
+        finished: true,
+    };
+    admin.record_restore(record("orders")).await.unwrap();
+    let mut site = shop.start_site(&[]).await;
+    shop.settled().await;
+    order(&mut site, "a", "purged").await;
+    becomes(1, async || contents(&mut hub, "orders").await.len()).await;
+    shop.settled().await;
+    shop.stop_site().await;
+
+    let set = vec!["keyspaces.orders=none".to_owned()];
+    apply(&shop, set, vec!["orders".to_owned()]).await;
+    create(&shop, "orders", "register").await;
+    admin.record_restore(record("counter")).await.unwrap();
+
+    let mut site = shop.start_site(&[]).await;
+    order(&mut site, "b", "uploaded").await;
+    becomes(vec![Content::Value("uploaded".into())], async || {
+        contents(&mut hub, "orders").await
+    })
+    .await;
+    shop.stop().await;
+}
+
 /// A hub of three nodes, whose last node is the only voter of keyspace `orders`.
 async fn shop_with_one_voter() -> Shop {
     let hub = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
