@@ -127,6 +127,7 @@ impl HeldIntents {
 
     pub(crate) fn forget(&mut self, shard: ShardId) {
         self.rows.retain(|row, _| row.shard() != shard);
+        self.delegates.retain(|row, _| row.shard() != shard);
     }
 
     /// The region that has this row's intents, besides the local region. If the step that removes them went to another region, they would
@@ -441,4 +442,21 @@ pub(super) fn step_answer(step: &IntentStep, value: &StrongValue) -> Answer {
             },
         }),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_intents_forget_the_delegates_of_a_deleted_shard() {
+        let row = |keyspace| Row::new(KeyspaceId(keyspace), 1, b"key", b"", None).unwrap();
+        let mut intents = HeldIntents::default();
+        for keyspace in [0, 1] {
+            intents.delegates.insert(row(keyspace), vec![RegionId(2)]);
+        }
+        intents.forget(row(0).shard());
+        assert_eq!(intents.delegate_of(&row(0)), None);
+        assert_eq!(intents.delegate_of(&row(1)), Some(RegionId(2)));
+    }
 }
