@@ -265,6 +265,19 @@ impl IntentAnswer {
     }
 }
 
+/// An attempt that has left intents behind.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Abandoned {
+    /// The attempt.
+    pub id: TransactionId,
+    /// The row of its deciding record.
+    pub record: Row,
+    /// Rows that may have its intents. The list need not be complete.
+    pub rows: Vec<Row>,
+    /// The timeout in its intents, which grows with its size.
+    pub timeout: Duration,
+}
+
 impl Encode for Priority {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.since);

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use super::BackgroundTask;
-use super::transaction::Abandoned;
 use crate::effect::Note;
 use crate::eviction::Eviction;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::port::Write;
+use crate::register::intent::Abandoned;
 use crate::unstable::{Envelope, Refusal, Reply};
 use crate::version::{Origin, Seq};
 

@@ -5,6 +5,10 @@ use bytes::Bytes;
 use crate::request::Applied;
 use crate::session::Context;
 
+/// The message of the error for a write that was planned under an older catalog. It is part of the peer protocol, and must not change.
+const OUTDATED_PLAN: &str = "a unique index of the keyspace was created or dropped while this write was in progress, so nothing was \
+    applied; retry";
+
 /// The message of the error for a shard whose only voter lost its data. It is part of the peer protocol, and must not change.
 pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
     replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
@@ -182,6 +186,16 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    pub(crate) fn outdated_plan() -> Refusal {
+        Refusal::not_applied(Reason::NotHere, OUTDATED_PLAN)
+    }
+
+    /// Whether a write was not applied only because of its [`Request::catalog`](crate::unstable::Request::catalog). The caller should plan it
+    /// again under the newest catalog.
+    pub fn is_outdated_plan(&self) -> bool {
+        self.reason == Reason::NotHere && self.message == OUTDATED_PLAN
+    }
+
     /// Creates an error for a request that did not take effect.
     pub fn not_applied(reason: Reason, message: impl Into<String>) -> Refusal {
         Refusal {

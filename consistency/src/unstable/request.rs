@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::index::{IndexPage, IndexQuery};
+use super::index::{IndexPage, IndexQuery, UniqueIndex, owner_ttl, time_to_live};
 use super::site::RowCopy;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
@@ -343,5 +343,24 @@ impl Reply {
         self.context.join(&part.context);
         self.hlc = self.hlc.max(part.hlc);
         self.receipt.join(&part.receipt);
+    }
+}
+
+impl UniqueIndex {
+    /// A request that makes a scanned row the owner of its value, or `None` if the index does not include the value. It is cheaper than a
+    /// transaction, but fails its condition if the owner row exists. The row may have changed since, which does no harm.
+    pub fn first_registration(
+        &self,
+        row: &Row,
+        value: &Bytes,
+        (now, expires_at): (Hlc, Hlc),
+        deadline: Duration,
+    ) -> Option<Request> {
+        let owner = self.owner_of(row, Some(value))?;
+        let command = Command::CompareAndSet(owner, Expect::Absent, Some(row.as_bytes().clone()));
+        Some(Request {
+            ttl: owner_ttl(time_to_live(expires_at, now)),
+            ..Request::new(command, Level::Strong, deadline)
+        })
     }
 }

@@ -74,9 +74,9 @@ pub use crate::limits::transactions::{
 };
 pub use crate::record::transaction::{TransactionId, TransactionNumber, TransactionTag};
 pub use crate::register::intent::{
-    Intent, IntentAnswer, IntentStep, NewVersion, Owner, Prepare, Priority,
+    Abandoned, Intent, IntentAnswer, IntentStep, NewVersion, Owner, Prepare, Priority,
 };
-pub use completion::{Abandoned, Cleanup, Recovered, recover};
+pub use completion::{Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
 pub use coordinator::coordinate;
 pub use items::{Condition, Item, ItemChange, evaluate};

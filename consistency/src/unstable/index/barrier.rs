@@ -13,11 +13,6 @@ use crate::configuration::Configuration;
 use crate::key::{KeyspaceId, NodeId, Row, prefix_end};
 use crate::layout;
 use crate::port::{Damaged, Family, Reader};
-use crate::unstable::{Reason, Refusal};
-
-/// The message of the error for a write that was planned under an older catalog. It is part of the peer protocol, and must not change.
-const OUTDATED_PLAN: &str = "a unique index of the keyspace was created or dropped while this write was in progress, so nothing was \
-    applied; retry";
 
 /// Finds the unique indexes in a configuration's catalog, whose encoding the core does not know. It must be a pure function.
 pub type CatalogReader = fn(&Configuration) -> Vec<ListedUnique>;
@@ -114,18 +109,6 @@ pub fn unchecked_rows(
         }),
     };
     records.into_iter().map(decode).collect()
-}
-
-impl Refusal {
-    pub(crate) fn outdated_plan() -> Refusal {
-        Refusal::not_applied(Reason::NotHere, OUTDATED_PLAN)
-    }
-
-    /// Whether a write was not applied only because of its [`Request::catalog`](crate::unstable::Request::catalog). The caller should plan it
-    /// again under the newest catalog.
-    pub fn is_outdated_plan(&self) -> bool {
-        self.reason == Reason::NotHere && self.message == OUTDATED_PLAN
-    }
 }
 
 #[cfg(test)]

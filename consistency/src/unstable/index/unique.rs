@@ -19,9 +19,6 @@ use crate::clock::Hlc;
 use crate::key::{KeyRange, Order, Row, ShardId};
 use crate::limits::TTL_MS_MAX;
 use crate::limits::indexes::OWNER_MARGIN_MS;
-use crate::register::Expect;
-use crate::request::Level;
-use crate::unstable::{Command, Request};
 
 /// An index in which no two rows may have equal `match` fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -80,23 +77,6 @@ impl UniqueIndex {
             Order::Ascending,
             1,
         ))
-    }
-
-    /// A request that makes a scanned row the owner of its value, or `None` if the index does not include the value. It is cheaper than a
-    /// transaction, but fails its condition if the owner row exists. The row may have changed since, which does no harm.
-    pub fn first_registration(
-        &self,
-        row: &Row,
-        value: &Bytes,
-        (now, expires_at): (Hlc, Hlc),
-        deadline: Duration,
-    ) -> Option<Request> {
-        let owner = self.owner_of(row, Some(value))?;
-        let command = Command::CompareAndSet(owner, Expect::Absent, Some(row.as_bytes().clone()));
-        Some(Request {
-            ttl: owner_ttl(time_to_live(expires_at, now)),
-            ..Request::new(command, Level::Strong, deadline)
-        })
     }
 }
 

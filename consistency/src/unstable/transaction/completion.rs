@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::contention::{Claims, Offer};
 use super::record::is_record;
 use super::steps::Steps;
-use super::{Host, IntentAnswer, IntentStep, TransactionId};
+use super::{Abandoned, Host, IntentAnswer, IntentStep, TransactionId};
 use crate::key::{KeyspaceId, Row};
 use crate::limits::DEADLINE_DEFAULT_MS;
 use crate::limits::transactions::INTENT_TIMEOUT_MS;
@@ -24,19 +24,6 @@ use crate::unstable::Refusal;
 
 /// A longer timeout means that the attempt is large, its node is overloaded, or an earlier recovery has not ended in time.
 const SLOW_TIMEOUT: Duration = Duration::from_millis(INTENT_TIMEOUT_MS * 3 / 2);
-
-/// An attempt that has left intents behind.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Abandoned {
-    /// The attempt.
-    pub id: TransactionId,
-    /// The row of its deciding record.
-    pub record: Row,
-    /// Rows that may have its intents. The list need not be complete.
-    pub rows: Vec<Row>,
-    /// The timeout in its intents, which grows with its size.
-    pub timeout: Duration,
-}
 
 impl Abandoned {
     fn finish(&self, commit: bool) -> IntentStep {
