@@ -13,7 +13,7 @@
 //!
 //! An [internal row](Row::internal) has an empty partition key, which no client can use. Internal rows sort first in their shard.
 //!
-//! The shard number `ffff` has no rows. It holds the keyspace's index entries (`unstable/index.rs`).
+//! The shard number `ffff` has no rows. It holds the keyspace's index entries (`index.rs`).
 //!
 //! `key/range.rs` turns the bounds of a query into a range of storage keys. `key/endpoint.rs` names the internal rows of endpoints.
 

@@ -52,6 +52,9 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
+//! | `transaction` | Transactions across rows |
+//! | `index` | Secondary indexes |
+//! | `sites`, `site_rows` | The protocol of edge sites, and the rows that it exchanges |
 //! | [`configuration`] | Versioned cluster metadata and rebalancing |
 //! | [`roster`] | The lists of a region's replicas that may write, which only the first on-disk format uses |
 //! | [`eviction`] | Records of regions that tombstone collection no longer waits for |
@@ -75,6 +78,7 @@ pub mod conflict;
 pub mod effect;
 pub mod eviction;
 pub mod gap;
+mod index;
 pub mod key;
 pub mod layout;
 mod legacy;
@@ -91,11 +95,13 @@ pub mod replica;
 pub mod request;
 pub mod roster;
 pub mod session;
+mod site_rows;
 #[doc(hidden)]
 pub mod sites;
 pub mod sketch;
 pub mod tombstone;
 pub mod topology;
+mod transaction;
 #[doc(hidden)]
 pub mod unstable;
 pub mod value;

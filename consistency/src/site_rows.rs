@@ -1,4 +1,6 @@
-//! The core's interface for edge sites: the states that cross the link, and the record that keeps unsent writes in the change history.
+//! The rows of edge sites: the states that cross the link, and the record that keeps unsent writes in the change history.
+//!
+//! Requests and replicas use these types. `sites.rs` has the protocol, which sends such requests.
 
 mod states;
 

@@ -16,7 +16,7 @@
 //! | `lineage.rs`, `kept.rs` | The acknowledged pages, which are sent again after the hub was restored |
 //! | `download.rs` | How a site copies and reloads a prefix |
 //!
-//! `unstable/site.rs` has the states of the rows that cross the link.
+//! `site_rows.rs` has the states of the rows that cross the link.
 
 #![allow(
     missing_docs,

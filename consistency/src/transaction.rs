@@ -60,14 +60,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::index::UniqueIndex;
-use super::{Reason, Refusal, Reply, Request};
 use crate::clock::Hlc;
+use crate::index::UniqueIndex;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::mutants::Rules;
 use crate::record::RequestId;
 use crate::session::Context;
 use crate::topology::Topology;
+use crate::unstable::{Reason, Refusal, Reply, Request};
 
 pub use crate::limits::transactions::{
     RECORD_TTL_MS, TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX,

@@ -11,12 +11,11 @@
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `change_level.rs` | The levels of change streams |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
-//! | `transaction.rs` | Transactions across rows |
-//! | `index.rs` | Secondary indexes |
 //! | `range.rs` | The messages of strong scans |
 //! | `spans.rs` | A cache of facts about key ranges |
-//! | `site.rs` | Edge sites |
 //! | `availability.rs` | The rules for when each feature must work |
+//!
+//! Other crates also reach the private modules `index`, `site_rows` and `transaction` through this module. The core uses them directly.
 //!
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
@@ -29,18 +28,15 @@ mod durability;
 mod effect;
 mod event;
 mod history;
-pub mod index;
 mod keyspaces;
 mod message;
 pub mod range;
 mod refusal;
 mod request;
 mod request_ids;
-pub mod site;
 pub mod spans;
 mod task;
 mod time;
-pub mod transaction;
 
 pub use crate::register::batches::{Batch, Batches, Combined, Executed};
 pub use crate::register::operation::{Action, Operation, Outcome};
@@ -60,3 +56,18 @@ pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use task::BackgroundTask;
 pub(crate) use task::TaskKind;
 pub use time::{ClockReport, TimeStatus};
+
+/// Secondary indexes.
+pub mod index {
+    pub use crate::index::*;
+}
+
+/// The rows of edge sites.
+pub mod site {
+    pub use crate::site_rows::*;
+}
+
+/// Transactions across rows.
+pub mod transaction {
+    pub use crate::transaction::*;
+}

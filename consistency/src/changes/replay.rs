@@ -23,7 +23,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::{Change, Entry, Record};
 use crate::request::Found;
-use crate::unstable::transaction::TransactionTag;
+use crate::transaction::TransactionTag;
 use crate::value::State;
 
 /// The flags for the optional fields of an encoded [`LoggedChange`]. Version 0.2.0 rejects the second flag.

@@ -15,7 +15,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::{Change, Entry};
 use crate::replica::{Resolved, history_begin};
 use crate::request::Found;
-use crate::unstable::site::{SiteWrite, Unsent, Written, is_hub};
+use crate::site_rows::{SiteWrite, Unsent, Written, is_hub};
 use crate::value::State;
 use crate::version::{Ballot, Seq, Tag};
 

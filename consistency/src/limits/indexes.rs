@@ -1,4 +1,4 @@
-//! The limits of secondary indexes (`unstable/index.rs`) and of strong scans (`replica/strong/ranges.rs`).
+//! The limits of secondary indexes (`index.rs`) and of strong scans (`replica/strong/ranges.rs`).
 
 /// `match` fields of one index, and also its `order` fields.
 pub const INDEX_FIELDS_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! The limits of transactions (`unstable/transaction.rs`).
+//! The limits of transactions (`transaction.rs`).
 
 /// Items in one transaction. Each item costs two strong operations. DynamoDB has the same limit.
 pub const TRANSACTION_ITEMS_MAX: usize = 100;

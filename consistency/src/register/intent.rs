@@ -1,6 +1,6 @@
 //! The steps of a transaction on one row, their answers, and the *intent* with which an attempt locks the row.
 //!
-//! `unstable/transaction.rs` explains the protocol, and `strong_value/locks.rs` applies the steps.
+//! `transaction.rs` explains the protocol, and `strong_value/locks.rs` applies the steps.
 
 use std::time::Duration;
 

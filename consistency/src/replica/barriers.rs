@@ -1,4 +1,4 @@
-//! This replica's part in the barriers of keyspaces (`unstable/index/barrier.rs`).
+//! This replica's part in the barriers of keyspaces (`index/barrier.rs`).
 //!
 //! A barrier *rises* in the step in which the replica learns a configuration with new rules for a keyspace. Every message carries its
 //! sender's configuration version, and a receiver learns that version first. A barrier therefore spreads with every exchange of messages.
@@ -15,13 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Replica;
 use super::indexes::is_unchecked;
 use super::shard::Shard;
+use crate::index::{BarrierReport, CatalogReader, ListedUnique};
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::register::intent::IntentStep;
 use crate::request::Level;
 use crate::topology::Mixing;
-use crate::unstable::index::{BarrierReport, CatalogReader, ListedUnique};
 use crate::unstable::{Command, Envelope, Message, Refusal, Request};
 
 /// The barriers of all keyspaces.

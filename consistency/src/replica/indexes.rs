@@ -1,4 +1,4 @@
-//! Keeps the entries of secondary indexes equal to the rows (`unstable/index.rs` defines the entries).
+//! Keeps the entries of secondary indexes equal to the rows (`index.rs` defines the entries).
 //!
 //! Every change of a row goes through [`Replica::store_row`], which replaces the row's entries in the same step. The caller passes the
 //! row's previous value, from which the old entries are computed.
@@ -33,12 +33,12 @@ use super::summaries::SummaryAudit;
 use super::{Replica, Timer};
 use crate::clock::Hlc;
 use crate::codec::Encode;
+use crate::index::{Index, IndexId, IndexList, IndexProgress, StoredIndex};
 use crate::key::{KeyspaceId, Row, ShardId};
 use crate::layout;
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::unstable::index::{Index, IndexId, IndexList, IndexProgress, StoredIndex};
 
 /// The indexes in this node's store, including dropped indexes that still have entries.
 #[derive(Debug, Default)]

@@ -15,13 +15,13 @@ use super::replies::found;
 use super::step::{Turn, damaged};
 use crate::clock::Hlc;
 use crate::codec::Encode;
+use crate::index::{IndexQuery, IndexedRow};
 use crate::key::{Row, ShardId, skip_internal_rows};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::request::{Found, ScannedRow};
 use crate::session::Context;
 use crate::unstable::Scan;
-use crate::unstable::index::{IndexQuery, IndexedRow};
 use crate::value::State;
 
 /// All stored rows before the position `next`, in order. It includes deleted and expired rows.

@@ -19,8 +19,8 @@ use crate::key::{KeyError, Row};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, CLOCK_AHEAD_MAX_MS, VALUE_BYTES_MAX};
 use crate::mutants::Mutant;
 use crate::request::{Found, Level};
+use crate::site_rows::SiteWriter;
 use crate::topology::ValueType;
-use crate::unstable::site::SiteWriter;
 use crate::value::State;
 use crate::version::Stamp;
 

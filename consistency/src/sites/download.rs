@@ -16,8 +16,8 @@ use crate::clock::Hlc;
 use crate::key::Row;
 use crate::mutants::{Mutant, Rules};
 use crate::request::Level;
+use crate::site_rows::{Copied, CounterCopy, RowCopy, SiteWriter};
 use crate::topology::ValueType;
-use crate::unstable::site::{Copied, CounterCopy, RowCopy, SiteWriter};
 use crate::value::State;
 
 /// How often a cursor is saved while no row changes, so that it stays within the hub's history after a restart.

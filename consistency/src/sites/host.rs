@@ -18,8 +18,8 @@ use crate::clock::{Hlc, Now};
 use crate::key::{KeyspaceId, Row};
 use crate::mutants::Rules;
 use crate::request::Level;
+use crate::site_rows::Unsent;
 use crate::topology::ValueType;
-use crate::unstable::site::Unsent;
 use crate::value::State;
 
 /// A hub node's access to the record of one site, until one deadline.

@@ -14,7 +14,7 @@ use super::messages::{Page, UploadPosition};
 use super::upload::Uploader;
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::unstable::site::link_row;
+use crate::site_rows::link_row;
 
 /// The longest time that a site waits for its hub to reach the timestamps of earlier pages, in milliseconds. The nodes of one cluster
 /// differ by far less, so only a cluster that has replaced the hub can be further behind.

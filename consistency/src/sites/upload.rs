@@ -18,7 +18,7 @@ use super::outbox::{Lane, Outbox};
 use crate::clock::Hlc;
 use crate::key::{KeyspaceId, Row, partition_prefix};
 use crate::mutants::{Mutant, Rules};
-use crate::unstable::site::{SiteWrite, Written};
+use crate::site_rows::{SiteWrite, Written};
 
 /// The uploads of a site. The caller decides when each lane is served.
 #[derive(Debug)]

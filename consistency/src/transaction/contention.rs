@@ -205,7 +205,7 @@ impl<H: Host> Steps<'_, H> {
 mod tests {
     use super::*;
     use crate::key::KeyspaceId;
-    use crate::unstable::transaction::{Condition, FunctionRun, Item, ItemChange};
+    use crate::transaction::{Condition, FunctionRun, Item, ItemChange};
 
     /// The third run of a function that updates one row.
     fn run(id: u64, ms: u64) -> Call {

@@ -74,7 +74,7 @@ pub enum Effect {
     /// Send [`Event::Task`](super::Event::Task) soon. The task is background work that is due and that scans the store. Running it within
     /// this step would delay the step.
     Task(BackgroundTask),
-    /// Run [`recover`](super::transaction::recover) for a transaction whose intents have timed out. The effect is repeated for as long as
+    /// Run [`recover`](crate::transaction::recover) for a transaction whose intents have timed out. The effect is repeated for as long as
     /// they remain, so the driver may drop it.
     Recover(Abandoned),
     /// Count a rare event under this name. A note never contains keys or values.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::BackgroundTask;
-use super::index::IndexList;
 use crate::configuration::{Configuration, Proposal};
+use crate::index::IndexList;
 use crate::key::{KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
 use crate::limits::batches::BatchSizes;
 use crate::unstable::{Envelope, Refusal, Request};
@@ -56,7 +56,7 @@ pub enum Event {
     DamagedIndexEntry(Bytes),
     /// Maintain these indexes from now on. The caller sends the list after every startup, and whenever it changes.
     Indexes(Arc<IndexList>),
-    /// The caller has checked a keyspace's [unchecked rows](super::index::unchecked_rows) up to the number `last`. One event removes at most
+    /// The caller has checked a keyspace's [unchecked rows](crate::index::unchecked_rows) up to the number `last`. One event removes at most
     /// [`SCAN_ROWS_MAX`](crate::limits::SCAN_ROWS_MAX) rows from the queue.
     RowsChecked {
         /// The keyspace.

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::index::IndexQuery;
 use super::{Command, Scan};
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
+use crate::index::IndexQuery;
 use crate::key::{KeyRange, KeyspaceId, Order, Row, ShardId};
 use crate::session::Context;
 

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::index::{IndexPage, IndexQuery, UniqueIndex, owner_ttl, time_to_live};
-use super::site::RowCopy;
 use crate::clock::Hlc;
+use crate::index::{IndexPage, IndexQuery, UniqueIndex, owner_ttl, time_to_live};
 use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
 use crate::record::RequestId;
 use crate::register::intent::{IntentAnswer, IntentStep};
 use crate::register::{Alteration, Expect};
 use crate::request::{Found, Level, Receipt, ScannedRow};
 use crate::session::Context;
+use crate::site_rows::RowCopy;
 use crate::topology::ValueType;
 use crate::value::{Seen, State};
 

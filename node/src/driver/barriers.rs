@@ -1,4 +1,4 @@
-//! Connects the core's *barriers*, which end the writes under a keyspace's earlier rules (`consistency/src/unstable/index/barrier.rs`).
+//! Connects the core's *barriers*, which end the writes under a keyspace's earlier rules (`consistency/src/index/barrier.rs`).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Transactions across keys. The protocol is in the core (`consistency/src/unstable/transaction.rs`), and this directory runs it.
+//! Transactions across keys. The protocol is in the core (`consistency/src/transaction.rs`), and this directory runs it.
 //!
 //! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
 //!

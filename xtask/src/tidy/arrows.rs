@@ -221,7 +221,10 @@ pub(crate) const LAYERS: &[Layers] = &[
             // The core's external interface.
             &["message", "request"],
             &["effect", "port"],
+            // Parts of requests and events.
+            &["index", "site_rows"],
             &["unstable"],
+            &["transaction"],
             &["replica", "sites"],
             &["changes"],
             &["legacy"],

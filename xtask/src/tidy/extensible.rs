@@ -29,10 +29,13 @@ const EXEMPT: [&str; 5] = [
     "hansa-test-support",
 ];
 
-/// Private modules whose types are exported only through an `unstable` module.
-const EXPORTED_AS_UNSTABLE: [&str; 2] = [
-    "consistency/src/record/transaction.rs",
-    "consistency/src/register/intent.rs",
+/// Private modules whose types, and those of their children, are exported only through an `unstable` module.
+const EXPORTED_AS_UNSTABLE: [&str; 5] = [
+    "consistency/src/index",
+    "consistency/src/record/transaction",
+    "consistency/src/register/intent",
+    "consistency/src/site_rows",
+    "consistency/src/transaction",
 ];
 
 /// Released items, each as its crate and its name.
@@ -66,7 +69,7 @@ pub(crate) fn check(sources: &Sources, released: &Released) -> Vec<Violation> {
         if EXEMPT.contains(&source.package.as_str())
             || source.path.contains("/src/unstable/")
             || source.path.starts_with("consistency/src/sites/")
-            || EXPORTED_AS_UNSTABLE.contains(&source.path.as_str())
+            || is_exported_as_unstable(&source.path)
         {
             continue;
         }
@@ -79,6 +82,13 @@ pub(crate) fn check(sources: &Sources, released: &Released) -> Vec<Violation> {
         }
     }
     violations
+}
+
+fn is_exported_as_unstable(path: &str) -> bool {
+    EXPORTED_AS_UNSTABLE
+        .iter()
+        .filter_map(|module| path.strip_prefix(module))
+        .any(|rest| rest == ".rs" || rest.starts_with('/'))
 }
 
 /// The names of the public types that another crate could construct or match exhaustively.

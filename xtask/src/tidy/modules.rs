@@ -242,7 +242,7 @@ fn in_items(items: &[Item], depth: usize, uses: &mut Vec<RootNameUse>) {
                 let inside = module.content.as_ref().map(|(_, items)| items.as_slice());
                 in_items(inside.unwrap_or_default(), depth + 1, uses);
             }
-            Item::Use(it) if is_released_path(it) => {}
+            Item::Use(it) if is_exported_path(it) => {}
             other => in_tokens(other.to_token_stream(), depth, uses),
         }
     }
@@ -312,8 +312,10 @@ fn is_colon(token: Option<&TokenTree>) -> bool {
     matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == ':')
 }
 
-/// Whether an item re-exports from `legacy`. That only keeps a released path valid, and is not a dependency.
-fn is_released_path(item: &ItemUse) -> bool {
+/// Whether an item re-exports from `legacy`, or re-exports all of `transaction`. That only provides a path for other crates, and is not
+/// a dependency.
+fn is_exported_path(item: &ItemUse) -> bool {
     let path = item.tree.to_token_stream().to_string();
-    matches!(item.vis, Visibility::Public(_)) && path.starts_with("crate :: legacy ::")
+    matches!(item.vis, Visibility::Public(_))
+        && (path.starts_with("crate :: legacy ::") || path == "crate :: transaction :: *")
 }

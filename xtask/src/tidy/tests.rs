@@ -470,6 +470,18 @@ fn layers() {
 }
 
 #[test]
+fn unstable_may_export_transactions_but_not_use_them() {
+    let unstable = "consistency/src/unstable.rs";
+    let transaction = ("consistency/src/transaction.rs", "");
+    let export = "pub mod transaction { pub use crate::transaction::*; }";
+    assert_eq!(found(&[(unstable, export), transaction]), [""; 0]);
+    assert_eq!(
+        found(&[(unstable, "use crate::transaction::*;"), transaction]),
+        [format!("{unstable}:1: module-arrows")]
+    );
+}
+
+#[test]
 fn the_core_and_the_node_keep_to_their_layers() {
     let version = "consistency/src/version.rs";
     assert_eq!(

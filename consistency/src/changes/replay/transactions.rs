@@ -10,7 +10,7 @@ use super::LoggedChange;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encoder};
 use crate::mutants::{Mutant, Rules};
-use crate::unstable::transaction::TransactionTag;
+use crate::transaction::TransactionTag;
 
 /// The transactions in the changes of one keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::effect::Note;
+use crate::index::{IndexPage, IndexQuery};
 use crate::key::{NodeId, ShardId, shard_of};
 use crate::mutants::Mutant;
 use crate::replica::internal_events::InternalEvent;
@@ -18,7 +19,6 @@ use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 use crate::request::Level;
-use crate::unstable::index::{IndexPage, IndexQuery};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 const BUILDING: &str = "the index is not complete yet on any reachable replica of one of its shards; retry later. `hansa index list` \

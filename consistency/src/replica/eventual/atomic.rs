@@ -2,7 +2,7 @@
 //!
 //! The rows of a partition key are in one shard, so all changes fit in one log entry. Every replica applies all changes of an entry at
 //! once, and stores them in one atomic batch. Readers therefore never see a partial write, and no commit protocol is needed. The `strong`
-//! level does not use this path. There, a transaction (`unstable/transaction.rs`) changes several registers together, and a bundle keeps the
+//! level does not use this path. There, a transaction (`transaction.rs`) changes several registers together, and a bundle keeps the
 //! registers of a partition key in one row.
 
 use std::collections::BTreeSet;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::Encode;
+use crate::index::{IndexPage, IndexQuery};
 use crate::key::{Row, ShardId};
 use crate::limits::CLOCK_AHEAD_MAX_MS;
 use crate::mutants::Mutant;
@@ -14,7 +15,6 @@ use crate::record::{Change, Entry, Record};
 use crate::request::{Found, Receipt};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::unstable::index::{IndexPage, IndexQuery};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};

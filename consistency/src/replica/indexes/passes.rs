@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::index::{IndexId, StoredIndex};
 use crate::key::{Row, ShardId, is_index_entry, key_prefix};
 use crate::layout;
 use crate::limits::indexes::INDEX_PAUSE_MS;
@@ -18,7 +19,6 @@ use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 use crate::session::Context;
 use crate::unstable::TaskKind;
-use crate::unstable::index::{IndexId, StoredIndex};
 
 /// One page of a pass.
 struct PassPage {

@@ -2,7 +2,7 @@
 //!
 //! Such a value comes from a restore, from a repair, from an evicted region, or from a new node that accepted weak writes before it learned
 //! the configuration. It cannot be rejected, because it may have been acknowledged. The row is queued in the step that changes it, and the
-//! caller then checks it for a duplicate (`unstable/index/barrier.rs`).
+//! caller then checks it for a duplicate (`index/barrier.rs`).
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{ListedRow, Listing};
 use crate::clock::Hlc;
+use crate::index::{IndexQuery, StoredIndex};
 use crate::key::{Order, Row};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -16,7 +17,6 @@ use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::dead_runs::{Run, RunFinder, Skips};
 use crate::replica::step::Turn;
-use crate::unstable::index::{IndexQuery, StoredIndex};
 
 struct Entry<'a> {
     key: Bytes,

@@ -35,8 +35,8 @@ use crate::layout;
 use crate::limits::{HISTORY_LEAST_MS, HISTORY_SEGMENTS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
+use crate::site_rows::{DiscardedHistory, HeldHistory};
 use crate::unstable::Effect;
-use crate::unstable::site::{DiscardedHistory, HeldHistory};
 use crate::version::{Origin, Seq};
 
 use self::sizes::{OpenEntries, median_size};

@@ -174,9 +174,7 @@ impl Replica {
 mod tests {
     use crate::clock::Hlc;
     use crate::key::Row;
-    use crate::unstable::transaction::{
-        IntentStep, Owner, Prepare, Priority, TransactionId, TransactionTag,
-    };
+    use crate::transaction::{IntentStep, Owner, Prepare, Priority, TransactionId, TransactionTag};
     use bytes::Bytes;
 
     use super::*;

@@ -10,8 +10,8 @@ use crate::limits::transactions::FINISH_MARGIN_MS;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
+use crate::transaction::{IntentStep, TransactionId};
 use crate::unstable::Command;
-use crate::unstable::transaction::{IntentStep, TransactionId};
 
 impl Replica {
     /// Defers a job if it is such a finish, and returns whether it did.

@@ -1,4 +1,4 @@
-//! The replica's part in transactions (`unstable/transaction.rs`): waiting for locks, and reporting abandoned intents.
+//! The replica's part in transactions (`transaction.rs`): waiting for locks, and reporting abandoned intents.
 //!
 //! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
 //! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
@@ -22,9 +22,7 @@ use crate::limits::transactions::{
 use crate::mutants::{Mutant, Rules};
 use crate::register::StrongValue;
 use crate::register::intent::lock_backoff;
-use crate::unstable::transaction::{
-    Abandoned, Intent, IntentAnswer, IntentStep, Priority, TransactionId,
-};
+use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, Priority, TransactionId};
 use crate::unstable::{Answer, Command, Effect, Reason};
 use crate::version::Ballot;
 

@@ -1,4 +1,4 @@
-//! Appends the values of a committed transaction (`unstable/transaction.rs`) to the local log.
+//! Appends the values of a committed transaction (`transaction.rs`) to the local log.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::request::Level;
-use crate::unstable::transaction::{Intent, IntentStep, TransactionId, TransactionTag};
+use crate::transaction::{Intent, IntentStep, TransactionId, TransactionTag};
 use crate::unstable::{Reason, Reply};
 use crate::value::State;
 use crate::version::Ballot;

@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::effect::Note;
+use crate::index::{Index, IndexPage, IndexedRow};
 use crate::key::{NodeId, Row, ShardId};
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
@@ -39,7 +40,6 @@ use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
 use crate::request::{Found, Level, Path, Receipt, ScannedRow};
 use crate::session::Context;
-use crate::unstable::index::{Index, IndexPage, IndexedRow};
 use crate::unstable::range::{
     Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };

@@ -21,12 +21,10 @@ use crate::limits::transactions::{
 };
 use crate::mutants::Mutant;
 use crate::request::Applied;
+use crate::transaction::completion::Unfinished;
+use crate::transaction::record::TransactionRecord;
+use crate::transaction::{Abandoned, Host, IntentAnswer, Member, Priority, TransactionId};
 use crate::unstable::Refusal;
-use crate::unstable::transaction::completion::Unfinished;
-use crate::unstable::transaction::record::TransactionRecord;
-use crate::unstable::transaction::{
-    Abandoned, Host, IntentAnswer, Member, Priority, TransactionId,
-};
 
 /// Attempts with an unknown outcome after which a call fails.
 pub(super) const DOUBTS_MAX: u32 = 3;

@@ -22,8 +22,8 @@ use super::reader::observed;
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::request::Level;
-use crate::unstable::transaction::steps::intent_answer;
-use crate::unstable::transaction::{
+use crate::transaction::steps::intent_answer;
+use crate::transaction::{
     Call, Committed, Failed, Host, IntentAnswer, IntentStep, Member, Observed, Owner, Prepare,
     TransactionId, TransactionNumber, TransactionTag,
 };

@@ -10,10 +10,8 @@ use super::{Coordinator, Participant};
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::request::Applied;
-use crate::unstable::transaction::completion::Unfinished;
-use crate::unstable::transaction::{
-    Abandoned, Host, IntentAnswer, IntentStep, Member, Recovered, Ticket,
-};
+use crate::transaction::completion::Unfinished;
+use crate::transaction::{Abandoned, Host, IntentAnswer, IntentStep, Member, Recovered, Ticket};
 use crate::unstable::{Reason, Refusal};
 
 impl<H: Host, M: Member> Coordinator<'_, H, M> {

@@ -5,7 +5,7 @@
 use super::Coordinator;
 use super::plan::Plan;
 use crate::mutants::Mutant;
-use crate::unstable::transaction::{Host, Observed};
+use crate::transaction::{Host, Observed};
 
 impl<H: Host, M> Coordinator<'_, H, M> {
     /// Whether a mutant omits the etag condition of the row at this position.

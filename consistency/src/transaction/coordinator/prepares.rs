@@ -10,8 +10,8 @@ use crate::key::{RegionId, Row};
 use crate::mutants::Mutant;
 use crate::record::RequestId;
 use crate::session::Context;
-use crate::unstable::transaction::steps::intent_answer;
-use crate::unstable::transaction::{
+use crate::transaction::steps::intent_answer;
+use crate::transaction::{
     Host, IntentAnswer, IntentStep, Member, NewVersion, Owner, Prepare, TransactionId,
     TransactionTag, Verdict,
 };

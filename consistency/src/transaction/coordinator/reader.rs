@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use crate::key::Row;
 use crate::request::{Found, Level};
-use crate::unstable::transaction::record::is_record;
-use crate::unstable::transaction::steps::{Steps, unexpected_answer};
-use crate::unstable::transaction::{Call, Host, IntentAnswer, IntentStep, Observed};
+use crate::transaction::record::is_record;
+use crate::transaction::steps::{Steps, unexpected_answer};
+use crate::transaction::{Call, Host, IntentAnswer, IntentStep, Observed};
 use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 /// A row, and the call in whose session and by whose deadline it is read.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::plan::{Evaluation, Plan, RowUse};
 use super::{Coordinator, Participant};
-use crate::unstable::transaction::{
+use crate::transaction::{
     Committed, Failed, FailedItem, Host, Member, Observed, TransactionId, Verdict, Write, Written,
 };
 use crate::unstable::{Reason, Refusal};

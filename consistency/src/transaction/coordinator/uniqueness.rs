@@ -14,13 +14,13 @@ use bytes::Bytes;
 
 use super::plan::{Evaluation, Evaluator};
 use crate::clock::Hlc;
+use crate::index::{IndexQuery, UniqueIndex, owner_ttl, time_to_live};
 use crate::key::Row;
 use crate::limits::indexes::{JSON_DEPTH_MAX, OWNER_CHANGES_MAX};
 use crate::mutants::Mutant;
 use crate::request::Level;
-use crate::unstable::index::{IndexQuery, UniqueIndex, owner_ttl, time_to_live};
-use crate::unstable::transaction::steps::unexpected_answer;
-use crate::unstable::transaction::{Call, Host, Observed, Target, Verdict, Write};
+use crate::transaction::steps::unexpected_answer;
+use crate::transaction::{Call, Host, Observed, Target, Verdict, Write};
 use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 
 /// The number of other rows that are read at once. The reads end at the first duplicate, because each row can have the maximum size.

@@ -1,4 +1,4 @@
-//! Finds the nodes for which a keyspace's *barrier* waits (`consistency/src/unstable/index/barrier.rs`), from the reports of all nodes.
+//! Finds the nodes for which a keyspace's *barrier* waits (`consistency/src/index/barrier.rs`), from the reports of all nodes.
 //!
 //! | Purpose | Requirement |
 //! | --- | --- |

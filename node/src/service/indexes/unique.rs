@@ -1,4 +1,4 @@
-//! Unique indexes. The core's transactions keep values unique (`consistency/src/unstable/index/unique.rs`), and this directory makes sure
+//! Unique indexes. The core's transactions keep values unique (`consistency/src/index/unique.rs`), and this directory makes sure
 //! that every row passes through one.
 //!
 //! A new index takes effect in three steps:

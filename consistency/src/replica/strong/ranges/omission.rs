@@ -4,6 +4,7 @@
 //! an eventual write that the scan has to absorb.
 
 use crate::clock::Hlc;
+use crate::index::IndexQuery;
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::port::Damaged;
@@ -13,7 +14,6 @@ use crate::replica::dead_runs::{Run, RunFinder, RunKind};
 use crate::replica::listing::Listing;
 use crate::replica::step::Turn;
 use crate::unstable::Scan;
-use crate::unstable::index::IndexQuery;
 use crate::unstable::range::{RangeQuery, RowStatus};
 
 use super::Round;

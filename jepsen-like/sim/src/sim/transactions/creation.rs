@@ -1,7 +1,7 @@
 //! Creates a unique index during the run (`--focus unique-creation`), while eventual writes and strong writes are in flight.
 //!
 //! The keyspace starts with mixed writes. An operator makes it `strong_only`, and adds the index to a catalog in the configuration. The
-//! nodes apply that catalog, wait for the *barrier* (`consistency/src/unstable/index/barrier.rs`), and check the rows, as real nodes do.
+//! nodes apply that catalog, wait for the *barrier* (`consistency/src/index/barrier.rs`), and check the rows, as real nodes do.
 //! Violations have the property `unique_creation`.
 //!
 //! | Invariant | Statement | File |

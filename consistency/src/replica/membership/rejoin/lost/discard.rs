@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use crate::codec::Encode;
 use crate::configuration::Configuration;
+use crate::index::StoredIndex;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::mutants::{Mutant, Rules};
@@ -22,7 +23,6 @@ use crate::port::{Damaged, Family, Reader, Write};
 use crate::replica::shard::LogStates;
 use crate::replica::stored::read_named;
 use crate::topology::Topology;
-use crate::unstable::index::StoredIndex;
 
 /// The shards of which `node` is the only voter in `topology`. If `configuration` has a rebalancing in progress, also includes such shards
 /// of the old topology.
