@@ -743,6 +743,8 @@ rules! {
     FeedDropsPartialPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
     /// A feed serves a cursor from the next cached page, although that page does not begin at the cursor.
     FeedServesNearestPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
+    /// A feed reports that no more changes are available once a reader has reached the feed's tip, although later pages are cached.
+    FeedEndsAtTip: Simulator;
     /// When the oldest segment of the change history expires, a log with no entries in that segment loses newer entries instead.
     SegmentDropsLaterMarks: Simulator, Script("history_is_fully_retained_in_every_log_and_segment");
     /// The size limit of the change history also discards the entries of the last five seconds, which must always be kept.

@@ -42,8 +42,8 @@ pub struct Tail<T> {
 pub struct CachedPages {
     from: Cursor,
     pages: Vec<Arc<Page>>,
-    /// The resolved timestamps of the tail's tip.
-    tip: Context,
+    /// Whether the tail has further pages.
+    more: bool,
 }
 
 fn size(page: &Page) -> usize {
@@ -150,7 +150,7 @@ impl<T: AsRef<Resolved>> Tail<T> {
     /// is scanning existing rows or no page begins at its cursor.
     pub fn cached(&self, cursor: &Cursor, mut budget: usize) -> Option<CachedPages> {
         let resolved = self.resolved().filter(|_| cursor.place.is_none())?;
-        let mut pages = Vec::new();
+        let mut pages: Vec<Arc<Page>> = Vec::new();
         if cursor.times != self.end {
             let wanted = rank(&cursor.times);
             let first = self.pages.partition_point(|it| rank(&it.0) < wanted);
@@ -166,10 +166,17 @@ impl<T: AsRef<Resolved>> Tail<T> {
                 }
             }
         }
+        // Compare with the end, because the pages can be beyond the tip: on the way to the next tip, or after they have passed a late writer
+        // for which the tip waits again. A reader that stopped at the tip would wait, and would not be woken for the pages after it.
+        let reached = pages.last().map_or(&cursor.times, |it| &it.cursor.times);
+        let more = match resolved.rules.broken(Mutant::FeedEndsAtTip) {
+            true => !reached.covers(&resolved.times),
+            false => *reached != self.end,
+        };
         Some(CachedPages {
             from: cursor.clone(),
             pages,
-            tip: resolved.times.clone(),
+            more,
         })
     }
 }
@@ -179,8 +186,7 @@ impl CachedPages {
     pub fn page(self, filter: &Filter) -> Page {
         let mut page = Page::empty(self.from);
         self.pages.iter().for_each(|it| page.append(it, filter));
-        let reached = &page.cursor.times;
-        page.more = !reached.covers(&self.tip) || reached.stage() < self.tip.stage();
+        page.more = self.more;
         page
     }
 }

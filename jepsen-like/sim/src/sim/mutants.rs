@@ -358,6 +358,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::NewsByNewestRegion
         | Mutant::FeedDropsPartialPage
         | Mutant::FeedServesNearestPage
+        | Mutant::FeedEndsAtTip
         | Mutant::SegmentDropsLaterMarks
         | Mutant::SizeLimitDropsRecentHistory
         | Mutant::CollectedDeleteNotCurrent

@@ -21,7 +21,7 @@
 //!   has the horizons of the old replicas before that stage.
 //! - R12: a change is marked current exactly if it describes the row at the time of the read. This includes rows whose
 //!   tombstones were collected.
-//! - R13: a feed returns the same changes as reads of the store at each of its tips.
+//! - R13: a feed returns the same changes as reads of the store at each of its tips, and sets `more` exactly if it has further pages.
 //! - R14: if a majority of each shard's replicas in every region of a keyspace has worked for 20 seconds, the stable
 //!   timestamp at those replicas is less than 20 seconds old. With `writers_only`, only the regions that write must work.
 //! - R15: the replay of a backup equals the database, also when tombstones are collected.

@@ -150,6 +150,14 @@ impl Feed {
             if !page.more {
                 return Some(());
             }
+            // A node also serves readers between two tips. This reader has room for only the page before the new one.
+            if let Some((times, _)) = self.pages.iter().nth_back(1) {
+                let cursor = Cursor {
+                    times: times.clone(),
+                    place: None,
+                };
+                self.cached(&cursor, &all, 0, wrong);
+            }
         }
     }
 
@@ -196,7 +204,8 @@ impl Feed {
     /// The page that the cache must return between a cursor and some later timestamps. `None` if it must not return such a page.
     fn expected(&self, cursor: &Cursor, until: &Context, filter: &Filter) -> Option<Page> {
         let mut all = Page::empty(cursor.clone());
-        for (_, page) in self.pages.iter().skip_while(|it| it.0 != cursor.times) {
+        let mut unread = self.pages.iter().skip_while(|it| it.0 != cursor.times);
+        for (_, page) in unread.by_ref() {
             let before = all.changes.len();
             let followed = page.changes.iter().filter(|it| filter.passes(&it.row));
             all.changes.extend(followed.cloned());
@@ -209,8 +218,10 @@ impl Feed {
                 break;
             }
         }
-        all.more = *until != self.tail.tip()?.0.times;
-        let advances = all.cursor != *cursor || !all.more;
-        (advances && cursor.place.is_none()).then_some(all)
+        all.more = unread.next().is_some();
+        // A reader that is left to wait must have everything up to the tip. It can be beyond a tip that waits for a late writer again.
+        let tip = &self.tail.tip()?.0.times;
+        let has_tip = until.covers(tip) && until.stage() >= tip.stage();
+        ((all.more || has_tip) && cursor.place.is_none()).then_some(all)
     }
 }

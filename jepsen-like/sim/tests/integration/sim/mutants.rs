@@ -24,6 +24,11 @@ fn a_timeout_that_says_not_applied_violates_rejections() {
 }
 
 #[test]
+fn a_feed_that_hides_its_pages_beyond_the_tip_is_detected() {
+    assert!(violates(Mutant::FeedEndsAtTip, "changes", 10));
+}
+
+#[test]
 fn a_promise_that_a_restart_loses_shows_on_the_wire() {
     assert!(violates(Mutant::PromiseLostAtRestart, "wire", 10));
 }
