@@ -593,7 +593,10 @@ fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let seeds = if scope == Scope::Full { "120" } else { "12" };
-    succeeds(harness(root).args(["sim", "--seeds", seeds]))
+    // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
+    let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
+    Ok(succeeds(harness(root).args(["sim", "--seeds", seeds]))?
+        && succeeds(harness(root).args(moving))?)
 }
 
 fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
