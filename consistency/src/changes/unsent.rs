@@ -19,7 +19,7 @@ use crate::site_rows::{SiteWrite, Unsent, Written, is_hub};
 use crate::value::State;
 use crate::version::{Ballot, Seq, Tag};
 
-/// Reads about `budget` bytes of the log entries after a time, in a cluster with one region.
+/// Reads about `budget` bytes of the log entries after a time, in a cluster with one node.
 ///
 /// # Errors
 /// [`ChangesError`] if the page could miss a write.
@@ -118,7 +118,8 @@ impl ChangeReader<'_> {
         match state {
             State::Register(register) if !is_hub(register.marker.writer()) => {
                 // A strong operation logs the row's version again, and an eventual write can lose to a concurrent strong write. The hub
-                // orders writes by their position, so it must get neither.
+                // orders writes by their position, so it must get neither. A seal would also log a version at a later time, but a site's
+                // only node commits each entry when it appends it, so a seal never finds an entry to append again.
                 let is_repeat = matches!(register.marker.tag, Tag::Entry(_))
                     && register.marker.hlc != entry.hlc_of(change);
                 let had_no_effect = self
