@@ -1356,7 +1356,7 @@ rules! {
     /// A replica learns only the first request ID of a log entry that the puts of a batch write share.
     SharedEntryHidesRequests: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
     /// The puts of a batch write share a log entry although another replica in the region writes to the same shard.
-    SharedEntryAmongNeighbors: Script("puts_share_an_entry_only_at_the_sole_replica_of_a_region");
+    SharedEntryAmongNeighbors: Simulator, Script("puts_share_an_entry_only_at_the_sole_replica_of_a_region");
     /// The puts of a batch write that share a log entry get the same timestamp and etag.
     SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
     /// A change stream reads past the last time for which its index of expiry times is complete, and omits the later expiries.

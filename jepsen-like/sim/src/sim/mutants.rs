@@ -469,6 +469,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::AtomicIgnoresTtl
         | Mutant::SharedEntryRepeatsPut
         | Mutant::SharedEntryRepeatsEtag
+        | Mutant::SharedEntryAmongNeighbors
         | Mutant::SharedEntryHidesRequests => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
         Mutant::ExpiredCounterContinues

@@ -38,6 +38,17 @@ pub(super) fn timestamps(result: &Result<Reply, Refusal>) -> Vec<Hlc> {
     versions.map(|it| it.unwrap_or_default().1).collect()
 }
 
+/// Describes an acknowledged batch whose shard has several replicas in every region, so that its writer had a neighbor. Runs with
+/// rebalancing are not checked, because the replicas may have changed since the write.
+pub(super) fn find_neighbors(world: &World, answer: &Answer) -> Option<String> {
+    let Answer::Page { rows, .. } = answer else {
+        return None;
+    };
+    let replicas = world.topology().replicas(rows.first()?.row.shard());
+    let has_neighbors = world.profile.move_us == 0 && replicas.values().all(|it| it.len() > 1);
+    has_neighbors.then(|| format!("puts share an entry in a shard with the replicas {replicas:?}"))
+}
+
 /// The last put of a batch as a single write.
 pub(super) fn last_put(request: Request) -> Option<Request> {
     Some(Request {

@@ -333,6 +333,11 @@ impl<'a> Clients<'a> {
             Ok(reply) => {
                 (call.completed_us, call.is_acknowledged) = (world.now_us, true);
                 call.timestamp = (call.level != Level::Strong).then_some(reply.hlc);
+                if matches!(&pending.operation, Operation::Write(it) if it.is_batch)
+                    && let Some(text) = batch::find_neighbors(world, &reply.answer)
+                {
+                    history.violations.push(format!("{call}: {text}"));
+                }
             }
             Err(refusal) => {
                 pending.has_failed = true;

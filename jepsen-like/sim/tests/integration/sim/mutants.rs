@@ -88,6 +88,7 @@ fn every_mutant_of_shared_entries_is_detected() {
         Mutant::SharedEntryRepeatsPut,
         Mutant::SharedEntryRepeatsEtag,
         Mutant::SharedEntryHidesRequests,
+        Mutant::SharedEntryAmongNeighbors,
     ] {
         assert!(violates(mutant, "reference", 40), "{mutant:?}");
     }
