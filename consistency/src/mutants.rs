@@ -1350,7 +1350,7 @@ rules! {
     /// A new replica serves readers before it knows since when the old replicas have a change history.
     ServedWithoutHorizons: Simulator, Script("a_new_replica_knows_the_horizons_before_it_serves");
     /// A node that has lost its data recovers its rows and votes, but not its change history.
-    HistoryNotRecovered: Script("history_survives_the_replacement_of_every_disk");
+    HistoryNotRecovered: Simulator, Script("history_survives_the_replacement_of_every_disk");
     /// A put shares the log entry of a batch write although it was accepted before.
     SharedEntryRepeatsPut: Simulator, Script("a_put_in_a_shared_entry_takes_effect_once");
     /// A replica learns only the first request ID of a log entry that the puts of a batch write share.

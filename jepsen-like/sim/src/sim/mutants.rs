@@ -386,6 +386,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::WritersOnlyNeedsAllInEviction
         | Mutant::SettledForgotten
         | Mutant::DroppedFetchRepeatedLate
+        | Mutant::HistoryNotRecovered
         | Mutant::DeafWriterNotSealed
         | Mutant::DeafWriterPromised
         | Mutant::FullDiskDoesNotForward

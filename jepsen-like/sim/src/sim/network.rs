@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hansa_consistency::key::{NodeId, RegionId};
+use hansa_consistency::key::{NodeId, RegionId, ShardId};
+use hansa_consistency::message::{Need, Transfer};
+use hansa_consistency::unstable::Message;
 use hansa_jepsen_check::nemesis::{Wire, Wiring};
 use hansa_jepsen_check::network::{round_trip, state_for};
 use hansa_jepsen_check::random::Random;
@@ -34,6 +36,17 @@ pub struct Weather {
     pub reordering: u64,
 }
 
+/// The progress of a fault that drops one request for votes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum VoteRequestFault {
+    /// The next request will be dropped.
+    Planned,
+    /// A request for the votes of this shard was dropped.
+    Dropped(ShardId),
+    /// The votes of that shard were requested again.
+    Repeated,
+}
+
 /// The network.
 #[derive(Debug)]
 pub struct Network {
@@ -41,6 +54,7 @@ pub struct Network {
     wires: Wiring<NodeId>,
     /// Until when slow wires are busy, microseconds of the run.
     busy_until_us: BTreeMap<(NodeId, NodeId), u64>,
+    pub(super) vote_request_fault: Option<VoteRequestFault>,
 }
 
 /// The endpoints and size of a message.
@@ -62,6 +76,7 @@ impl Network {
             weather,
             wires: Wiring::default(),
             busy_until_us: BTreeMap::new(),
+            vote_request_fault: None,
         }
     }
 
@@ -122,6 +137,21 @@ impl Network {
     /// Stops the background loss, duplication and reordering.
     pub fn calm(&mut self) {
         self.weather = Weather::default();
+    }
+
+    /// Advances the [`VoteRequestFault`] for a message that is being sent, and returns whether the fault drops the message.
+    pub(super) fn drops_vote_request(&mut self, message: &Message) -> bool {
+        let shard = match message {
+            Message::Transfer(Transfer::Fetch(it)) if matches!(it.need, Need::Votes(_)) => it.shard,
+            _ => return false,
+        };
+        let is_dropped = self.vote_request_fault == Some(VoteRequestFault::Planned);
+        if is_dropped {
+            self.vote_request_fault = Some(VoteRequestFault::Dropped(shard));
+        } else if self.vote_request_fault == Some(VoteRequestFault::Dropped(shard)) {
+            self.vote_request_fault = Some(VoteRequestFault::Repeated);
+        }
+        is_dropped
     }
 
     /// When the copies of a message arrive, microseconds from now; none when it is lost.

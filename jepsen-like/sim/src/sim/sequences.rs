@@ -23,6 +23,7 @@ mod eviction;
 mod failed_replica;
 mod full_disk;
 mod late_writer;
+mod lost_disk;
 mod mixing;
 mod rollback;
 mod session;
@@ -53,6 +54,7 @@ pub(super) enum Sequence {
     DeafWriter,
     FullDisk,
     FailedReplica,
+    LostDisk,
 }
 
 /// Sets up the run of a seed. A sequence needs its own cluster, so no shape applies.
@@ -61,10 +63,11 @@ pub(super) fn setup(seed: u64) -> Setup {
         1 => Sequence::Mixing,
         2 => Sequence::Rollback,
         3 => Sequence::LateWriter,
+        4 => Sequence::Eviction,
         5 => Sequence::DeafWriter,
         6 => Sequence::FullDisk,
         7 => Sequence::FailedReplica,
-        _ => Sequence::Eviction,
+        _ => Sequence::LostDisk,
     };
     let mut profile = Profile::of(seed, Some(Shape::Busy));
     outages::adapt(&mut profile);
@@ -78,6 +81,8 @@ pub(super) fn setup(seed: u64) -> Setup {
             (profile.replicas, profile.evicts, profile.move_us) = (3, true, profile.load_us);
         }
         Sequence::FullDisk => profile.replicas = 3,
+        // The network must drop only the one request.
+        Sequence::LostDisk => profile.weather = Weather::default(),
         // These sequences depend on the timing of seals, which message faults would change.
         Sequence::DeafWriter | Sequence::FailedReplica => {
             (profile.replicas, profile.weather) = (3, Weather::default());
@@ -104,6 +109,7 @@ impl Sequence {
             Sequence::DeafWriter => deaf_writer::play(driver),
             Sequence::FullDisk => full_disk::play(driver),
             Sequence::FailedReplica => failed_replica::play(driver),
+            Sequence::LostDisk => lost_disk::play(driver),
         }
     }
 }

@@ -457,6 +457,9 @@ impl World {
             self.schedule(0, Scheduled::Arrive(to, Box::new(envelope)));
             return;
         }
+        if self.network.drops_vote_request(&envelope.message) {
+            return;
+        }
         let region = |id: NodeId| self.nodes.get(&id).map_or(RegionId(0), |n| n.region);
         let parcel = Parcel {
             from: (from, region(from)),

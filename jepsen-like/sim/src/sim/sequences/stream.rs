@@ -83,6 +83,10 @@ impl Stream {
         found.map(|it| it.0)
     }
 
+    pub(super) fn has_delivered(&self, row: &Row) -> bool {
+        self.delivered.contains(row)
+    }
+
     /// Reads at a node until the stream has delivered a row.
     pub(super) fn await_row(
         &mut self,
@@ -94,7 +98,7 @@ impl Stream {
         let goal = format!("the delivery of {row:?} at {level:?} by node {}", node.0);
         driver.require(&goal, |driver| {
             self.read(driver.world, node)?;
-            Ok(self.delivered.contains(row))
+            Ok(self.has_delivered(row))
         })
     }
 
@@ -117,6 +121,6 @@ impl Stream {
         let covers = |(region, gap): &(RegionId, Gap)| {
             *region == write.region && gap.from < write.hlc && write.hlc <= gap.to
         };
-        self.delivered.contains(&write.row) || self.lost.iter().any(covers)
+        self.has_delivered(&write.row) || self.lost.iter().any(covers)
     }
 }

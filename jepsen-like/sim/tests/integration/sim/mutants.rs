@@ -156,8 +156,8 @@ fn sequences_detect_each_mutant_by_its_rule() {
         (Mutant::FullDiskDoesNotForward, 6, "D3"),
         (Mutant::FullDiskAcceptsForwards, 6, "D5"),
         (Mutant::StableWaitsForSealed, 7, "D3"),
-        // This mutant shows only in the runs whose network drops a request for votes.
-        (Mutant::DroppedFetchRepeatedLate, 24, "D3"),
+        (Mutant::DroppedFetchRepeatedLate, 8, "D3"),
+        (Mutant::HistoryNotRecovered, 8, "D3"),
     ] {
         let candidate = Candidate::of(mutant);
         let is_detected = (first_seed..).step_by(8).take(3).any(|seed| {
