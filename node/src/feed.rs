@@ -210,7 +210,7 @@ impl Feed {
     pub(crate) fn find_ends_after(
         &self,
         tip: &Arc<Tip>,
-        cursor: Cursor,
+        cursor: &Cursor,
         driver: &DriverHandle,
     ) -> Result<(), Refusal> {
         if let Some(ends) = &self.ends

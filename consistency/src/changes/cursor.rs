@@ -102,7 +102,9 @@ impl Cursor {
     /// Limits the cursor to the replica's resolved timestamps, so that the entries beyond them are reported again. Otherwise, a lagging
     /// replica could report an old version as current after the reader has received a newer version. The newer version would never be
     /// reported again.
-    pub(super) fn within(&self, resolved: &Resolved) -> Cursor {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
         if !resolved.rules.broken(Mutant::ResumesUncovered) {
             cursor.times = resolved.held().combined(&self.times, |_, a, b| a.min(b));

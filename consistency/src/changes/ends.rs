@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::{ChangeReader, ChangesError, Cursor, Kind, Page, RowChange, decode};
 use crate::clock::Hlc;
-use crate::key::Row;
+use crate::key::{Row, ShardId};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
@@ -55,8 +55,8 @@ pub struct Ends {
     position: Hlc,
     /// The position at the time of the scan.
     scanned_at: Hlc,
-    /// If the index does not follow changes, the timestamps up to which it has all writes.
-    complete_until: Option<Context>,
+    /// If the index does not follow changes, the shards that it has, and the timestamps up to which it has all their writes.
+    extent: Option<(Vec<ShardId>, Context)>,
     /// During a renewal, the index of the changes since the renewal began.
     renewal: Option<Box<Ends>>,
 }
@@ -78,7 +78,7 @@ impl Ends {
             horizon: NO_HORIZON,
             position,
             scanned_at: position,
-            complete_until: None,
+            extent: None,
             renewal: None,
         }
     }
@@ -108,7 +108,7 @@ impl Ends {
         let since = cursor.map(|it| it.within(resolved).times.newest());
         let mut ends = Ends {
             start: since.unwrap_or(Hlc::ZERO),
-            complete_until: cursor.map(|_| resolved.held().clone()),
+            extent: cursor.map(|_| (resolved.shards.clone(), resolved.held().clone())),
             ..Ends::empty(since.unwrap_or(resolved.times.newest()), bytes_max)
         };
         let mut outcome = Ok(());
@@ -277,11 +277,17 @@ impl Ends {
         }
     }
 
-    /// Whether the index has the next expiries of all versions that a reader at this cursor has received.
-    fn serves(&self, cursor: &Cursor) -> bool {
-        let complete_until = self.complete_until.as_ref();
-        (self.start..self.horizon).contains(&cursor.times.newest())
-            && complete_until.is_none_or(|it| it.covers(&cursor.times))
+    /// Whether a read from a cursor toward `resolved` can use this index. The index must have the next expiries of all versions that the
+    /// reader has received. The cursor must be [within](Cursor::within) `resolved`.
+    #[doc(hidden)]
+    pub fn serves(&self, cursor: &Cursor, resolved: &Resolved) -> bool {
+        let since = cursor.times.newest();
+        let stays_at_horizon = since == self.horizon && resolved.times.newest() <= since;
+        let has_versions = |(shards, times): &(Vec<ShardId>, Context)| {
+            *shards == resolved.shards && times.covers(&cursor.times)
+        };
+        ((self.start..self.horizon).contains(&since) || stays_at_horizon)
+            && self.extent.as_ref().is_none_or(has_versions)
     }
 
     /// The rows that expire after `hlc`, earliest first.
@@ -308,7 +314,7 @@ impl ChangeReader<'_> {
         if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
             return Err(ChangesError::TooOld { oldest: forgotten });
         }
-        if !ends.serves(&self.from) {
+        if !ends.serves(&self.from, self.resolved) {
             return Err(ChangesError::TooManyEnds);
         }
         let (newest, mut budget) = (self.resolved.times.newest(), self.budget);

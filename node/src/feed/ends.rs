@@ -124,10 +124,16 @@ impl FeedEnds {
     pub(super) fn find_after(
         &self,
         tip: &Arc<Tip>,
-        cursor: Cursor,
+        cursor: &Cursor,
         driver: &DriverHandle,
     ) -> Result<bool, Refusal> {
+        let cursor = cursor.within(&tip.resolved);
         let mut lagging = lock(&self.lagging);
+        let serves = |it: &Ends| it.serves(&cursor, &tip.resolved);
+        if lagging.ends.as_deref().is_some_and(serves) {
+            // Another call has taken this index since the read failed, and has notified the waiting calls.
+            return Ok(false);
+        }
         let Some(found) = lagging.scan.take()? else {
             lagging.scan.start(tip, Some(cursor), driver);
             return Ok(false);

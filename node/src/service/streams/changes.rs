@@ -430,7 +430,7 @@ impl Edge {
             .await
             .map_err(|_| late())??;
         let Some(page) = page else {
-            feed.find_ends_after(&tip, cursor, &self.driver)
+            feed.find_ends_after(&tip, &cursor, &self.driver)
                 .map_err(|it| self.stream_failure(filter, it))?;
             return Ok(FeedRead::NoTip(Vec::new()));
         };

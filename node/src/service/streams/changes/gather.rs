@@ -275,7 +275,9 @@ impl Edge {
                     if Instant::now() >= wanted.deadline {
                         return Err(late());
                     }
-                    feed.find_ends_after(&newest, cursor.clone(), &self.driver)
+                    // The read starts before the cursor if `until` is behind it. The scan uses the newest tip, so that its index also
+                    // serves the later pages.
+                    feed.find_ends_after(&newest, &cursor.within(&tip.resolved), &self.driver)
                         .map_err(|it| self.stream_failure(&wanted.filter, it))?;
                     wanted.deadline
                 }
