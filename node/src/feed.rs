@@ -122,10 +122,7 @@ impl Feeds {
         while tips.changed().await.is_ok() {
             let newest = tips.borrow_and_update().clone();
             let stops = match newest {
-                Some(Ok(tip)) => {
-                    let reached = feed.go_to(tip, &tips, &driver).await;
-                    reached.and_then(|()| feed.renew_ends(&driver)).err()
-                }
+                Some(Ok(tip)) => feed.advance(tip, &tips, &driver).await.err(),
                 other => {
                     feed.restart(other);
                     None
@@ -221,15 +218,6 @@ impl Feed {
         Ok(())
     }
 
-    /// Renews the index of expiry times when necessary. The feed must have reached its newest tip.
-    fn renew_ends(&self, driver: &DriverHandle) -> Result<(), Refusal> {
-        let Some(ends) = &self.ends else {
-            return Ok(());
-        };
-        let reached = lock(&self.state).tail.tip().cloned();
-        reached.map_or(Ok(()), |tip| ends.renew(&tip, driver))
-    }
-
     fn ends(&self) -> Option<RwLockReadGuard<'_, Ends>> {
         self.ends.as_ref().map(FeedEnds::current)
     }
@@ -244,6 +232,25 @@ impl Feed {
         let ends = self.ends();
         let next = ends.and_then(|it| it.next_after(tip.resolved.times.newest()));
         next.is_some_and(|it| it.ms() < wall_ms)
+    }
+
+    /// Moves the feed toward a new tip, and renews its index of expiry times when necessary.
+    async fn advance(
+        self: &Arc<Feed>,
+        tip: Arc<Tip>,
+        tips: &watch::Receiver<NewestTip>,
+        driver: &DriverHandle,
+    ) -> Result<(), Refusal> {
+        let Some(ends) = &self.ends else {
+            return self.go_to(tip, tips, driver).await;
+        };
+        ends.finish_renewal()?;
+        self.go_to(tip, tips, driver).await?;
+        let reached = lock(&self.state).tail.tip().cloned();
+        if let Some(reached) = reached {
+            ends.begin_renewal(&reached, driver);
+        }
+        Ok(())
     }
 
     /// Reads and caches the changes between the previous tip and `tip`. If that is not possible, the feed restarts at `tip`, and calls with
@@ -267,6 +274,7 @@ impl Feed {
             match blocking(move || feed.read_to(&next)).await? {
                 Ok(Progress::Reached) => return Ok(()),
                 Ok(Progress::Behind) => {}
+                Err(ChangesError::TooManyEnds) if self.pause_at_horizon(&tip) => return Ok(()),
                 Ok(Progress::Interrupted) | Err(_) => return self.begin_at(tip, driver).await,
             }
             let newest = tips.borrow().clone();
@@ -274,6 +282,25 @@ impl Feed {
                 self.renew_snapshots(&mut tip, &newest);
             }
         }
+    }
+
+    /// Gives calls a copy of `tip` that ends at the feed's position, if that position is the end of the index of expiry times. Returns
+    /// whether it is. The feed continues from there when the index has been renewed.
+    ///
+    /// A restart would discard the cached pages and the renewal. If scans are slower than expirations, the feed would also never reach
+    /// a tip, and no call could read.
+    fn pause_at_horizon(&self, tip: &Tip) -> bool {
+        let Some(position) = self.position(tip) else {
+            return false;
+        };
+        let paused = tip.between(&position.times, &position.times, PAGE_BYTES_MAX);
+        let is_exhausted = self
+            .ends()
+            .is_some_and(|it| it.is_exhausted(&paused.resolved));
+        if is_exhausted {
+            self.add(&paused, Page::empty(position));
+        }
+        is_exhausted
     }
 
     /// Moves the last tip that the feed has reached, and the tip that it is reading toward, to the snapshot of `newest`. Their own snapshots

@@ -13,6 +13,7 @@
 //! *horizon*. A read ends its page at the horizon, and fails with [`ChangesError::TooManyEnds`] if its cursor is outside the window.
 //!
 //! - A feed *renews* its index before it reaches the horizon. It scans the rows again, and adds the changes that it has read meanwhile.
+//!   If the scan is late, the feed waits at the horizon.
 //! - A reader that is behind the feed's window gets a second index, which starts at its cursor and does not follow changes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,6 +185,12 @@ impl Ends {
     #[doc(hidden)]
     pub fn is_renewal_due(&self, resolved: &Resolved) -> bool {
         self.is_renewal_due_at(resolved.times.newest())
+    }
+
+    /// Whether the resolved timestamps have reached the horizon. A renewal is then due or has begun.
+    #[doc(hidden)]
+    pub fn is_exhausted(&self, resolved: &Resolved) -> bool {
+        self.horizon <= resolved.times.newest()
     }
 
     fn is_renewal_due_at(&self, position: Hlc) -> bool {

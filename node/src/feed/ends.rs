@@ -95,19 +95,23 @@ impl FeedEnds {
         Ok(frozen)
     }
 
-    /// Finishes the renewal of the index if its scan has ended, and begins a renewal if one is due. The feed must have reached `tip`.
-    pub(super) fn renew(&self, tip: &Arc<Tip>, driver: &DriverHandle) -> Result<(), Refusal> {
-        let mut scan = lock(&self.renewal);
-        if let Some(scanned) = scan.take()? {
+    /// Finishes the renewal of the index if its scan has ended.
+    pub(super) fn finish_renewal(&self) -> Result<(), Refusal> {
+        let scanned = lock(&self.renewal).take()?;
+        if let Some(scanned) = scanned {
             self.current_mut().finish_renewal(scanned);
         }
+        Ok(())
+    }
+
+    /// Begins a renewal of the index if one is due. The feed must have reached `tip`.
+    pub(super) fn begin_renewal(&self, tip: &Arc<Tip>, driver: &DriverHandle) {
         // Check with the read lock first. The write lock would wait for the calls that are reading the disk.
         let is_due = self.current().is_renewal_due(&tip.resolved);
         if is_due {
             self.current_mut().begin_renewal();
-            scan.start(tip, None, driver);
+            lock(&self.renewal).start(tip, None, driver);
         }
-        Ok(())
     }
 
     /// Reads one page with an index that covers the cursor. Fails with [`ChangesError::TooManyEnds`] if there is none.
