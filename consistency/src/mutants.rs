@@ -1361,6 +1361,8 @@ rules! {
     SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
     /// A change stream reads past the last time for which its index of expiry times is complete, and omits the later expiries.
     ExpiriesPassHorizon: Script("a_stream_reports_the_expiries_beyond_a_full_index");
+    /// A feed renews its index of expiry times from a scan alone, and omits the expiries of the rows that were written during the scan.
+    RenewalOmitsChanges: Script("a_stream_reports_the_expiry_of_a_row_written_during_a_renewal");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -11,6 +11,8 @@
 //! changes .. ends window=BYTES         the size limit of the index of expiry times
 //! changes .. room=BYTES                the size of a page
 //! changes .. feed                      first moves the node's feed to the present, then reads from its cache if possible
+//! changes .. feed ends renew           the feed then begins to renew its index of expiry times, and scans the rows
+//! changes .. feed ends renewed         the feed then finishes that renewal
 //! replay NODE KEY ago=TIME             replays the logs as a backup does, up to that long ago, and prints the row
 //! damage_entry NODE KEY                the oldest log entry that changed the row fails its checksum
 //! ```
@@ -66,6 +68,8 @@ impl AsRef<Resolved> for Tip {
 struct Feed {
     tail: Tail<Tip>,
     ends: Option<Ends>,
+    /// The result of the scan of a renewal that has not finished.
+    scanned: Option<Ends>,
 }
 
 impl Feed {
@@ -207,11 +211,23 @@ pub(crate) fn read(
         let feed = readers.feeds.entry(key).or_insert_with(|| Feed {
             tail: Tail::new(FEED_PAGES, usize::MAX),
             ends: None,
+            scanned: None,
         });
         let tip = Arc::new(Tip(resolved.clone()));
         if feed.go_to(&machine.disk, &tip, room).is_none() {
             feed.ends = find_ends();
             feed.tail.restart(Some(tip));
+        }
+        if has("renew") {
+            feed.ends.as_mut().expect("an index").begin_renewal();
+            feed.scanned = find_ends();
+        }
+        if has("renewed") {
+            let scanned = feed.scanned.take().expect("a renewal");
+            feed.ends
+                .as_mut()
+                .expect("an index")
+                .finish_renewal(scanned);
         }
         match feed.tail.cached(from.0, usize::MAX) {
             Some(cached) => Ok(cached.page(&all)),
