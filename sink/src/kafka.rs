@@ -38,7 +38,9 @@ use self::split::{Report, Split};
 use crate::follow::{Restore, Source};
 use crate::member::{DeliveryOutcome, Destination, Position};
 
-const UNCONFIRMED: &str = "Kafka did not acknowledge the message within `timeout`";
+/// librdkafka waits 30 s before it reports a missing topic, so with the default timeout a missing topic first causes this error.
+const UNCONFIRMED: &str = "Kafka did not acknowledge the message within `timeout`; check that the \
+                           brokers are reachable and that the topic exists";
 
 pub(crate) struct Kafka {
     client: Client,
