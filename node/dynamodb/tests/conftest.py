@@ -27,7 +27,7 @@ def isolated_aws_settings():
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("cluster")) as running:
+    with Cluster(tmp_path_factory.mktemp("cluster"), serves_http=True) as running:
         yield running
 
 

@@ -30,7 +30,9 @@ def eventually(condition, what):
 class Cluster(contextlib.ExitStack):
     """A cluster after `hansa dynamodb init`. A region's name selects its first node. A further node is named `eu-2`."""
 
-    def __init__(self, directory, *, secure=False, regions=REGIONS, more_nodes=(), durable=False, options=()):
+    def __init__(
+        self, directory, *, secure=False, regions=REGIONS, more_nodes=(), durable=False, options=(), serves_http=False
+    ):
         super().__init__()
         self.regions = regions
         self.nodes = {it: f"{it}-1" for it in regions} | {it: it for it in more_nodes}
@@ -40,6 +42,7 @@ class Cluster(contextlib.ExitStack):
         self.secure = secure
         self.durable = durable
         self.options = options
+        self.serves_http = serves_http
         self.addresses = {}
         self.processes = {}
         # The developer's own settings and contexts must not reach the nodes or the commands.
@@ -106,7 +109,7 @@ class Cluster(contextlib.ExitStack):
         command += [] if self.durable else ["--engine", "memory"]
         command += ["--listen", self.address(region, "client"), "--peer-listen", self.address(region, "peer")]
         command += ["--dynamodb-listen", self.address(region, "dynamodb")]
-        command += ["--metrics-listen", "off" if self.secure else self.address(region, "metrics")]
+        command += ["--metrics-listen", self.address(region, "http") if self.serves_http else "off"]
         command += ["--certs", "certs" if self.secure else "off", *self.options]
         path = self.directory / f"{region}.log"
         with path.open("wb") as log:
@@ -123,8 +126,8 @@ class Cluster(contextlib.ExitStack):
             assert "panicked" not in path.read_text()
 
     def metric(self, region, name):
-        """The value of a metric that has one series. A secure cluster does not serve metrics."""
-        with urllib.request.urlopen(f"{self.url(region, 'metrics')}/metrics", timeout=PATIENCE) as reply:
+        """The value of a metric that has one series. The cluster needs `serves_http`."""
+        with urllib.request.urlopen(f"{self.url(region, 'http')}/metrics", timeout=PATIENCE) as reply:
             [line] = [it for it in reply.read().decode().splitlines() if it.startswith(name + "{")]
         return float(line.split()[-1])
 
