@@ -19,7 +19,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 
 /// The files that are copied unchanged from the repository. The configuration is only an example, because no
 /// default suits every machine.
-const COPIES: [(&str, &str); 7] = [
+const COPIES: [(&str, &str); 8] = [
     (
         "deploy/systemd/hansa.service",
         "lib/systemd/system/hansa.service",
@@ -35,6 +35,10 @@ const COPIES: [(&str, &str); 7] = [
     (
         "deploy/haproxy/haproxy.cfg",
         "share/doc/hansa/examples/haproxy.cfg",
+    ),
+    (
+        "deploy/nginx/hansa.conf",
+        "share/doc/hansa/examples/nginx/hansa.conf",
     ),
     ("CHANGELOG.md", "share/doc/hansa/CHANGELOG.md"),
     ("LICENSE-APACHE", "share/doc/hansa/LICENSE-APACHE"),
