@@ -84,7 +84,8 @@ impl Replica {
             self.set_timer(until, Timer::Answered);
             return;
         }
-        if job.request.shares_entry() && !self.may_share_entry(now, id, &job.request) {
+        if job.request.shares_entry() && !self.may_share_entry(turn.now.monotonic, id, &job.request)
+        {
             self.finish(turn, id, Err(shared_entry::not_shared()));
             return;
         }
