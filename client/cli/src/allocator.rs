@@ -9,9 +9,13 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// By default, each of four arenas per core keeps the memory of its own peak for ten seconds. Large requests that move between threads then
 /// take twice the memory budget. With these options, all blocks of 256 KiB or more share one arena, the number of other arenas does not
 /// grow with the machine, and free pages are returned within a second.
+///
+/// Each thread also caches freed blocks, and trims that cache only while it allocates. Caching only small blocks limits the memory that the
+/// many mostly idle prefetch threads keep.
 #[allow(
     unsafe_code,
     reason = "jemalloc declares this symbol as a weak `const char *`, for the program to define"
 )]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 56] = b"narenas:4,oversize_threshold:262144,dirty_decay_ms:1000\0";
+static OPTIONS: &[u8; 72] =
+    b"narenas:4,oversize_threshold:262144,dirty_decay_ms:1000,tcache_max:2048\0";
