@@ -1432,8 +1432,8 @@ pub struct ChangesRequest {
     /// Omits changes that are not `current`.
     #[prost(bool, tag = "8")]
     pub current_only: bool,
-    /// Reports a change when a value's time to live expires. To track expirations, the node scans the keyspace
-    /// once. It rejects the request if more than one million rows have a time to live. With this option, a
+    /// Reports a change when a value's time to live expires. To track expirations, the node scans the keyspace.
+    /// It repeats the scan if too many rows have a time to live to track them all at once. With this option, a
     /// cursor may become too old to resume after ten minutes.
     #[prost(bool, tag = "9")]
     pub ends: bool,
@@ -10287,7 +10287,7 @@ pub struct ResidencyRequest {
 /// A node's signed residency statement.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResidencyReply {
-    /// The statement as JSON. `docs/operate/security.md` describes its fields.
+    /// The statement as JSON. `docs/operate/residency.md` describes its fields.
     #[prost(string, tag = "1")]
     pub statement: ::prost::alloc::string::String,
     /// The node's certificate, followed by any intermediate certificates, in DER format. Empty if the node has

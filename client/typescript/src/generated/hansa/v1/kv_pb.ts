@@ -3314,8 +3314,8 @@ export type ChangesRequest = Message<"hansa.v1.ChangesRequest"> & {
   currentOnly: boolean;
 
   /**
-   * Reports a change when a value's time to live expires. To track expirations, the node scans the keyspace
-   * once. It rejects the request if more than one million rows have a time to live. With this option, a
+   * Reports a change when a value's time to live expires. To track expirations, the node scans the keyspace.
+   * It repeats the scan if too many rows have a time to live to track them all at once. With this option, a
    * cursor may become too old to resume after ten minutes.
    *
    * @generated from field: bool ends = 9;
