@@ -26,6 +26,7 @@
 //! | `SMALL_ROW_BYTES` | It decides only which rows of an endpoint a full disk accepts. |
 //! | `TURNS_MAX`, `HOT_ROWS_MAX`, `HOT_BYTES_MAX`, `HOT_ROW_BYTES`, `LANES_KEPT` | They limit only the hints by which transactions take turns. |
 //! | `TABLE_KEY_BYTES` | It scales adjustable caps. A table takes the same path whether its rows or its bytes have filled it. |
+//! | `ROW_OVERHEAD` | It scales the size of an index of expiry times, which the caller chooses. |
 //! | `LATER_DOUBTS_MAX` | Beyond it, a session is told of a loss only afterward, as after a restart. |
 //! | `REQUEST_ID_CACHE_BYTES` | With a small cache, a step would evict the tables on which its prediction relies. |
 //! | `TASK_RANGES_MAX`, `RANGE_BYTES_MAX`, `RANGE_RECORDS_FIRST` | They limit only predictions, on which no result depends. |
