@@ -157,7 +157,7 @@ fn a_node_with_a_new_disk_votes_without_its_history_and_copies_it_after_a_restar
     for command in ["hold transfer *>a", "tick 2s"] {
         play.run(command);
     }
-    assert_eq!(play.run("changes a registers first"), "too old");
+    assert_eq!(play.run("changes a registers first"), "history is arriving");
     for command in [
         "crash a",
         "drop transfer *>a",

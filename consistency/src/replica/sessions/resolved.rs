@@ -99,7 +99,7 @@ pub struct Resolved {
     pub(crate) tombstone_retention: Duration,
     /// The store began empty and has no history before this time.
     pub(crate) horizon: Hlc,
-    /// Whether rebalancing is still copying the history of some of these shards to this node.
+    /// Whether this node is still copying the history of some of these shards, for rebalancing or after a data loss.
     awaits_history: bool,
     pub(crate) topology: Arc<Topology>,
     /// The bytes that a stream loads from one log at a time.
@@ -255,8 +255,9 @@ impl Replica {
             gaps.filter_map(|(node, gap)| Some((self.topology.region_of(node)?, node, *gap)));
         let mut staleness = read.iter().map(|it| self.staleness(now.monotonic, it.0));
         let retired = read.iter().map(|it| it.1.watermarks.retired).max();
-        let is_arriving = |(shard, held): &(ShardId, &Shard)| {
-            held.placement.stage().is_some() && self.lacks_history(*shard)
+        let awaits_history = |(shard, held): &(ShardId, &Shard)| {
+            (held.placement.stage().is_some() && self.lacks_history(*shard))
+                || self.is_recovering_history(*shard)
         };
         let mut resolved = Resolved {
             keyspace,
@@ -284,7 +285,7 @@ impl Replica {
             retired: retired.unwrap_or_default(),
             tombstone_retention: self.retention.deleted,
             horizon: self.history_horizon(keyspace),
-            awaits_history: read.iter().any(is_arriving)
+            awaits_history: read.iter().any(awaits_history)
                 && !self.rules.broken(Mutant::MissingHistoryIsTooOld),
             topology: self.topology.clone(),
             read_ahead_bytes: self.batches.stream_read_bytes,

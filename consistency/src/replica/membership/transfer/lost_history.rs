@@ -2,7 +2,7 @@
 //! the copying. Without it, no replica would have the history once all disks have been replaced, one after the other.
 //!
 //! The copy starts when the node votes again, and nothing waits for it. Its sources serve readers themselves, so a reader with an old
-//! cursor uses them in the meantime.
+//! cursor uses them in the meantime. If they are unreachable, the reader gets a temporary error.
 //!
 //! The list of shards is stored, because a short history does not show whether entries were lost or were discarded for the size limit.
 
@@ -43,6 +43,11 @@ impl LostHistories {
 }
 
 impl Replica {
+    /// Whether this node has yet to copy the history of a shard after a data loss.
+    pub(crate) fn is_recovering_history(&self, shard: ShardId) -> bool {
+        self.membership.lost_histories.contains(shard)
+    }
+
     /// Plans to copy the missing history of a shard, unless a rebalancing brings it.
     pub(crate) fn plan_history_recovery(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         let is_due = self.writes_format_5()
