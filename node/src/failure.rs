@@ -39,7 +39,7 @@ pub const DOMAIN: &str = "hansa";
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
 
 /// The start of the message of [`Failure::history_arriving`], by which other nodes recognize that error.
-const HISTORY_ARRIVING: &str = "a new replica is still copying the change history";
+const HISTORY_ARRIVING: &str = "a replica is still copying the change history";
 
 /// Information that only some failures have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -248,11 +248,12 @@ impl Failure {
         Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
     }
 
-    /// The cursor is older than the part of the change history that rebalancing has copied so far.
+    /// The cursor is older than the part of the change history that has been copied so far, for rebalancing or after a data loss.
     pub(crate) fn history_arriving() -> Failure {
         let message = format!(
             "{HISTORY_ARRIVING} for this start position; retry later with the same position. \
-             `hansa topology status` shows the progress"
+             The copy needs the other replicas, so check them with `hansa check`. During \
+             rebalancing, `hansa topology status` shows the progress"
         );
         Failure::rejected(Reason::TooStale, message)
     }

@@ -479,7 +479,7 @@ impl Edge {
         Failure::rejected(Reason::TooStale, why)
     }
 
-    /// The error for a cursor from before the time `oldest`. It is temporary if the node `awaits_history` from rebalancing.
+    /// The error for a cursor from before the time `oldest`. It is temporary if the node `awaits_history` from another replica.
     fn too_old(&self, oldest: Hlc, awaits_history: bool) -> Failure {
         if awaits_history {
             return Failure::history_arriving();
