@@ -158,6 +158,12 @@ fn a_node_with_a_new_disk_votes_without_its_history_and_copies_it_after_a_restar
         play.run(command);
     }
     assert_eq!(play.run("changes a registers first"), "history is arriving");
+    // Operators compare the nodes to see whether the copy has ended.
+    let reach = |play: &Play, node: NodeId| {
+        let replica = play.cluster.machines[&node].replica.as_ref().unwrap();
+        replica.status(play.cluster.now_at(node)).history
+    };
+    assert!(reach(&play, NodeId(0)) < reach(&play, NodeId(1)));
     for command in [
         "crash a",
         "drop transfer *>a",
@@ -167,6 +173,7 @@ fn a_node_with_a_new_disk_votes_without_its_history_and_copies_it_after_a_restar
     ] {
         play.run(command);
     }
+    assert!(reach(&play, NodeId(0)) >= reach(&play, NodeId(1)));
     let page = play.run("changes a registers first");
     assert_eq!(
         values(page.trim_end_matches("\nlost")),
