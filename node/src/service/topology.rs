@@ -139,7 +139,7 @@ fn plan_topology(
         .applying(&wanted, &request.purge, now_ms, &reuse)
         .map_err(|it| Failure::change_refused(it.to_string()))?;
     let given_up = reuse.given_up;
-    may_move(names, &next, &given_up, unable)?;
+    let is_moving = may_move(names, &next, &given_up, unable)?;
     let is_kept = |names: &Names, name: &String| {
         names.keyspace(name).is_some() || names.dropped().any(|(it, _)| it == name)
     };
@@ -153,6 +153,11 @@ fn plan_topology(
     let rate = names.under_way().map(|it| it.max_rate.get());
     let rate = rate.filter(|it| ![0, *it].contains(&request.max_rate));
     let rate = rate.map(|it| format!("~ max_rate: {it} -> {} bytes per second", request.max_rate));
+    let unused_rate = (request.max_rate > 0 && !is_moving).then(|| {
+        "the copy rate was not stored, because it applies to one rebalancing and no data is \
+         moving; pass --max-rate with the change that moves data, or while the data is moving"
+            .to_owned()
+    });
     let reply = v1::ApplyTopologyReply {
         epoch: next.epoch(),
         changes: changes
@@ -163,7 +168,7 @@ fn plan_topology(
             .chain(rate)
             .collect(),
         configuration_version: names.version(),
-        warnings: Vec::new(),
+        warnings: unused_rate.into_iter().collect(),
     };
     Ok(PlannedTopology {
         description: next.description().map_err(wrong("file"))?.into(),
@@ -178,13 +183,14 @@ fn is_active_member(names: &Names, node: NodeId) -> bool {
     names.takes_part(node) && !names.moves().is_some_and(|it| it.gives_up(node))
 }
 
-/// Rejects a change that the core would not propose, with an error that uses names instead of IDs.
+/// Rejects a change that the core would not propose, with an error that uses names instead of IDs. Otherwise, returns whether a
+/// rebalancing is in progress after the change.
 fn may_move(
     names: &Names,
     next: &Names,
     given_up: &BTreeSet<NodeId>,
     unable: &UnavailableVoters,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let (moves, both) = (
         names.moves().cloned().unwrap_or_default(),
         (&**names.topology(), &**next.topology()),
@@ -217,7 +223,7 @@ fn may_move(
              or remove it from the topology first"
                 .to_owned(),
         )),
-        false => Ok(()),
+        false => Ok(moves.under_way.is_some()),
     }
 }
 
@@ -390,7 +396,8 @@ impl Edge {
         if !request.back {
             self.check_index_placement(names, &next.names)?;
         }
-        next.reply.warnings = self.site_warnings_for_change(names, &next.names);
+        let site_warnings = self.site_warnings_for_change(names, &next.names);
+        next.reply.warnings.extend(site_warnings);
         Ok(next)
     }
 

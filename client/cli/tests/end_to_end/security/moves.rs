@@ -155,6 +155,7 @@ fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
     let mut bank = Bank::plain("regions");
     bank.ok("kv put profiles ada before --level strong");
     with_node(&bank, &bank.read("topology.toml"), "ap", "ap", 5);
+    bank.until("topology apply --max-rate 1MB/s", 0, "rate was not stored");
     bank.until("topology apply next.toml", 0, "+ regions.ap");
     bank.until("topology status", 0, "waiting for ap");
     assert_eq!(
@@ -168,11 +169,12 @@ fn a_region_is_added_after_a_rollback_and_a_dead_region_is_force_removed() {
         2,
         "positive whole number",
     );
-    bank.ends(
+    let slowed = bank.ends(
         "topology apply --max-rate 500kB/s --wait 1s",
         6,
         "up to 0.5 MB/s",
     );
+    assert!(!slowed.contains("not stored"), "{slowed}");
     bank.ok("topology apply --set keyspaces.late.type=register");
     bank.until("kv put late ada meanwhile --level strong", 0, "");
     bank.ends("topology back", 0, "- regions.ap");
