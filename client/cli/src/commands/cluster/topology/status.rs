@@ -78,16 +78,17 @@ pub(super) fn absent(nodes: &[String]) -> String {
 pub(super) fn stage(moving: &TopologyMove) -> String {
     let megabytes = moving.max_rate as f64 / 1e6;
     let copy = format!("new replicas are copying rows at up to {megabytes} MB/s per node");
+    let serve = format!(
+        "new replicas are serving requests and fetching the last writes from the old replicas, \
+         and are copying the change history at up to {megabytes} MB/s per node"
+    );
     let (number, what) = match &*moving.stage {
         "learning" => (1, &*copy),
         "joint" => (
             2,
             "new replicas are taking over voting from the old replicas",
         ),
-        _ => (
-            3,
-            "new replicas are serving requests and fetching the last writes from the old replicas",
-        ),
+        _ => (3, &*serve),
     };
     format!("stage {number} of 3, {}: {what}", moving.stage)
 }
@@ -95,10 +96,7 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
 /// Explains why a node has not finished the current stage, based on the progress that the node itself reports.
 fn why(running: &RunningTopology, node: &str) -> String {
     match running.by_node.get(node).map(|its| its.moving.as_ref()) {
-        Some(Some(its)) if its.shards_left > 0 => {
-            let (shards, copied) = (its.shards_left, size(its.bytes_copied as f64));
-            format!("{shards} shards are still incomplete on this node, {copied} copied so far")
-        }
+        Some(Some(its)) if its.shards_left > 0 => progress(its),
         Some(Some(_)) => {
             "the node is not voting yet, or the other nodes have not yet learned that it finished \
              this stage"
@@ -109,6 +107,35 @@ fn why(running: &RunningTopology, node: &str) -> String {
             "the node is not responding to this command; check that it is running and can reach \
              the other nodes"
                 .to_owned()
+        }
+    }
+}
+
+/// Describes the progress of a node that has shards left in the current stage.
+fn progress(moving: &TopologyMove) -> String {
+    let (shards, copied) = (moving.shards_left, size(moving.bytes_copied as f64));
+    let missing = match &*moving.stage {
+        "moved" => " (they lack the last writes or the change history)",
+        _ => "",
+    };
+    format!("{shards} shards are still incomplete on this node, {copied} copied so far{missing}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{TopologyMove, progress, stage};
+
+    #[test]
+    fn status_names_the_change_history_in_the_last_stage() {
+        for name in ["learning", "joint", "moved"] {
+            let moving = TopologyMove {
+                stage: name.to_owned(),
+                shards_left: 2,
+                ..TopologyMove::default()
+            };
+            for text in [stage(&moving), progress(&moving)] {
+                assert_eq!(text.contains("change history"), name == "moved", "{text}");
+            }
         }
     }
 }
