@@ -20,6 +20,7 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -140,10 +141,31 @@ pub(crate) fn begin_anew(
     store: &dyn Store,
     configuration: &Configuration,
 ) -> io::Result<bool> {
-    let is_empty = holds_nothing(store)?;
+    Ok(holds_nothing(store)? && start_next_with(dir, configuration)?)
+}
+
+/// Like [`begin_anew`], for a store that was created after a disk loss and has served outside the cluster. The next startup moves the store
+/// to a quarantine directory, whatever it holds. Returns `false` and changes nothing if the store has an applied configuration. It then
+/// belongs to the cluster, and the status on which the caller relied was out of date.
+pub(crate) fn abandon_store(
+    dir: &Path,
+    store: &dyn Store,
+    configuration: &Configuration,
+) -> io::Result<bool> {
+    let stored = store.get(Family::Meta, layout::CONFIGURATION);
+    if let Some(record) = stored.map_err(io::Error::other)? {
+        let stored = Configuration::from_record(&record).map_err(io::Error::other)?;
+        if stored.is_applied() {
+            return Ok(false);
+        }
+    }
+    start_next_with(dir, configuration)
+}
+
+/// Makes the next startup use a new store and `configuration`. Returns `false` if the directory has no identity file.
+fn start_next_with(dir: &Path, configuration: &Configuration) -> io::Result<bool> {
     let path = dir.join("identity");
-    let identity = Identity::read(&path).map_err(io::Error::other)?;
-    let Some(identity) = identity.filter(|_| is_empty) else {
+    let Some(identity) = Identity::read(&path).map_err(io::Error::other)? else {
         return Ok(false);
     };
     // Write the `identity` file before the configuration, so that after a crash between the two writes, the node can still start with its

@@ -17,11 +17,12 @@
 //! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
 //! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
-//! A node restarts within its process in four cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
+//! A node restarts within its process in five cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
 //! no exit.
 //!
 //! - It learns that its region was evicted, and starts again with an empty store.
 //! - It has no data and its topology file conflicts with the cluster's configuration.
+//! - A peer reveals that it has lost its disk and has formed a separate cluster from an outdated topology file.
 //! - It has found damaged tables, which the next startup replaces.
 //! - A write failed while its disk was full, and the disk has room again.
 //!
@@ -310,6 +311,8 @@ enum StopReason {
     Outdated(Eviction),
     /// It has no data, and its topology file conflicts with this configuration of its peers.
     Offered(Arc<Configuration>),
+    /// It has lost its disk, and has served outside the cluster that has this configuration.
+    Replaced(Arc<Configuration>),
     /// These tables are damaged, and the node restarts to replace them.
     Damaged(Vec<DamagedTable>),
     /// Its store has failed on a full disk, which has room again.
@@ -324,7 +327,7 @@ impl StopReason {
         // Notify the supervisor only of a real stop and not of a restart, because a supervisor kills a process that announces its stop
         // and does not exit soon.
         match self {
-            StopReason::Outdated(_) | StopReason::Offered(_) => {
+            StopReason::Outdated(_) | StopReason::Offered(_) | StopReason::Replaced(_) => {
                 tracing::info!(node, "restarting with an empty store")
             }
             StopReason::Damaged(_) => tracing::warn!(node, "restarting to replace damaged files"),
@@ -386,6 +389,7 @@ async fn prepare_next_start(
             begin_renewal(settings, Arc::clone(store), me, eviction).await?
         }
         StopReason::Offered(offered) => take_offered(settings, Arc::clone(store), offered).await?,
+        StopReason::Replaced(theirs) => rejoin_cluster(settings, Arc::clone(store), theirs).await?,
         StopReason::Requested => {
             store.begin_close();
             let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
@@ -719,6 +723,7 @@ impl NetworkTasks {
             let end = tokio::select! {
                 eviction = self.handle.outdated() => StopReason::Outdated(eviction),
                 Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
+                Some(theirs) = self.edge.store_replaced() => StopReason::Replaced(theirs),
                 tables = tables_to_heal(&self.edge, store, found) => StopReason::Damaged(tables),
                 () = space_freed(store, &settings.data_dir) => StopReason::SpaceFreed,
             };
@@ -797,6 +802,26 @@ async fn take_offered(
         tracing::error!(
             "this node has data that was written with a topology different from the cluster's; export the data, then \
              start the node with an empty data directory"
+        );
+    }
+    Ok(())
+}
+
+/// Makes the next startup use the peers' configuration, and set aside the store with which the node has served outside the cluster.
+async fn rejoin_cluster(
+    settings: &Settings,
+    store: Arc<dyn Store>,
+    theirs: Arc<Configuration>,
+) -> Result<(), ServeError> {
+    let dir = settings.data_dir.clone();
+    let abandon = move || configuration::abandon_store(&dir, &*store, &theirs);
+    let abandoned = tokio::task::spawn_blocking(abandon).await;
+    let abandoned = abandoned.map_err(io::Error::from).flatten();
+    if abandoned.map_err(start_error("rejoining the cluster"))? {
+        tracing::error!(
+            "this node lost its data and started with an outdated topology file, so it ran as a separate cluster; it now \
+             recovers from its peers. Any writes that it accepted since then are not in the cluster, and stay in the newest \
+             quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
         );
     }
     Ok(())

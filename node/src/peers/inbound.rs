@@ -549,6 +549,15 @@ impl Peer for PeerService {
         };
         let (names, me) = (&self.edge.names(), self.edge.node);
         let shown = shown.current(names);
+        // The peer may have joined after this node's topology file was written, so check its certificate by name.
+        let is_node = (shown.who == Who::Anybody
+            || shown.proves_node(&hello.node, names.cluster_id()))
+            && !self.edge.access().denies(&shown);
+        if is_node && self.edge.detect_replaced_store(&hello) {
+            return Err(refused_peer(
+                "the node has lost its data, and is restarting with the cluster's configuration",
+            ));
+        }
         let peer = check_hello(names, me, &hello).and_then(|peer| {
             if self.edge.is_joining() {
                 return Err(HelloError::OtherLayout);

@@ -20,6 +20,7 @@
 //! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
 //! 7. `topology/indexes.rs`: changing the definitions of indexes.
 //! 8. `topology/stored_format.rs`: whether this node knows the cluster's stored format.
+//! 9. `topology/replaced.rs`: detecting a lost disk despite an outdated topology file.
 
 mod deciding;
 mod defaults;
@@ -27,6 +28,7 @@ mod eviction;
 mod format1;
 mod indexes;
 mod joining;
+mod replaced;
 mod stored_format;
 
 use std::collections::BTreeSet;
@@ -67,6 +69,8 @@ pub(super) struct TopologyState {
     plan_turn: Arc<tokio::sync::Mutex<()>>,
     /// A peer's configuration that assigns other IDs than this node's topology file does.
     offered: watch::Sender<Option<Arc<Configuration>>>,
+    /// A peer's configuration that shows that this node had another store before.
+    replaced: watch::Sender<Option<Arc<Configuration>>>,
     /// The state of the handshakes with peers, which records the stored formats (versions of the on-disk layout) that each node can read.
     /// The reference is weak because that state holds the store, which must close when the node stops.
     greeting: OnceLock<Weak<Greeting>>,

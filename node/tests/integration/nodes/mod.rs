@@ -12,6 +12,7 @@ mod membership;
 mod outdated;
 mod repair;
 mod repeated;
+mod replaced;
 mod restart;
 mod sessions;
 mod single_node;
