@@ -164,12 +164,28 @@ pub(crate) async fn run(
     }
 }
 
+/// Returns a node's status. A node that votes by a topology file that is older than another node's configuration counts as `asking`,
+/// because the nodes in that file may have formed a separate cluster.
+fn status_in_cluster(node: &str, answers: &[StatusReply]) -> Option<StatusReply> {
+    let mut status = answers.iter().find(|it| it.node == node)?.clone();
+    let is_newer = |it: &StatusReply| it.configuration_version > 0 && it.epoch > status.epoch;
+    if status.standing() == Standing::Voting
+        && status.configuration_version == 0
+        && answers.iter().any(is_newer)
+    {
+        status.set_standing(Standing::Asking);
+        "it still uses an outdated topology file; check that its peers can connect to it"
+            .clone_into(&mut status.awaiting);
+    }
+    Some(status)
+}
+
 /// Polls a node until it counts toward quorums again (the `voting` state) or the `--wait` time runs out, and prints its state.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
     let query = || async {
         let answers = query_statuses(&args.reach).await.into_iter();
-        let mut answers = answers.filter_map(|(_, answer)| answer.ok());
-        answers.find(|status| status.node == args.node)
+        let answers: Vec<StatusReply> = answers.filter_map(|(_, answer)| answer.ok()).collect();
+        status_in_cluster(&args.node, &answers)
     };
     let votes = |status: &Option<StatusReply>| {
         let status = status.as_ref();
@@ -279,4 +295,29 @@ async fn set(
         output.value(format!("{done} {name}: {links} link directions\n").as_bytes())
     };
     code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readmit_does_not_count_a_node_that_votes_by_an_outdated_file() {
+        let reply = |node: &str, epoch, configuration_version| StatusReply {
+            node: node.to_owned(),
+            standing: Standing::Voting.into(),
+            epoch,
+            configuration_version,
+            ..StatusReply::default()
+        };
+        for (own, other, expected) in [
+            ((1, 0), (3, 9), Standing::Asking),
+            ((1, 0), (2, 0), Standing::Voting),
+            ((2, 5), (3, 9), Standing::Voting),
+        ] {
+            let answers = [reply("a1", own.0, own.1), reply("a2", other.0, other.1)];
+            let status = status_in_cluster("a1", &answers).unwrap();
+            assert_eq!(status.standing(), expected, "{own:?} {other:?}");
+        }
+    }
 }
