@@ -7186,8 +7186,8 @@ pub struct ApplyTopologyRequest {
     /// and adding the keyspace again within that time restores it.
     #[prost(string, repeated, tag = "7")]
     pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The maximum rate at which each node copies data during rebalancing, in bytes per second. It also applies
-    /// to rebalancing in progress. 0 keeps the current rate, which is initially 32,000,000.
+    /// The maximum rate at which each node copies data, in bytes per second. It applies only to the rebalancing
+    /// that this change starts or that is in progress. 0 keeps its rate, which is initially 32,000,000.
     #[prost(uint64, tag = "8")]
     pub max_rate: u64,
     /// The nodes to remove first when a region's node count is reduced. By default, the nodes whose names sort
@@ -7208,7 +7208,7 @@ pub struct ApplyTopologyReply {
     /// that the plan was compared with.
     #[prost(uint64, tag = "3")]
     pub configuration_version: u64,
-    /// A warning for each way in which the change blocks the uploads of edge sites.
+    /// A warning for each way in which the change blocks the uploads of edge sites, and for an unused `max_rate`.
     #[prost(string, repeated, tag = "20")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
