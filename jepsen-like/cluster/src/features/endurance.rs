@@ -2,6 +2,7 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
+//! | [`fill`] | Fills the bounded tables of the nodes before the first sample |
 //! | [`load`] | The clients, the stream readers and the backups |
 //! | [`pool`] | Random keys and values |
 //! | [`trend`] | Decides whether a series of samples has leveled off |
@@ -18,6 +19,7 @@ use super::{CLUSTER, Options, REGIONS};
 use crate::cluster::process::{self, Memory};
 use crate::dynamodb::own_keyspaces;
 
+mod fill;
 mod load;
 mod pool;
 mod trend;
@@ -70,7 +72,7 @@ async fn endure(stage: &mut Stage, duration: Duration, rate: u32) -> Result<()> 
     let stage = &*stage;
     let load = Load::set_up(stage).await.context("Setup")?;
     let began = Instant::now();
-    load::fill_request_tables(stage).await.context("Fill")?;
+    fill::request_ids(stage).await.context("Fill")?;
     print_step(began, "Fill the tables of request IDs");
     let mut nodes = vec![Series::default(); REGIONS];
     let before_last_third = async {

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
-use hansa_client::{BatchItem, Client, Consistency, Error};
-use hansa_consistency::replica::BatchSizes;
+use hansa_client::{Client, Consistency, Error};
 use hansa_jepsen_check::random::Random;
 use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -18,17 +17,17 @@ use crate::cluster::data;
 use crate::dynamodb::{AccessKey, Connection, Failure};
 use crate::features::cli::retry;
 use crate::features::runner::Stage;
-use crate::features::{BACKUP, REGIONS, STRONG_ONLY, clients, keyspace_text};
+use crate::features::{BACKUP, STRONG_ONLY, clients, keyspace_text};
 
 pub(super) const SHARDS: u16 = 4;
 
-const PLAIN: &str = "plain";
+pub(super) const PLAIN: &str = "plain";
 const EXPIRING: &str = "expiring";
-const ACCOUNTS: &str = "accounts";
+pub(super) const ACCOUNTS: &str = "accounts";
 const TABLE: &str = "streamed";
 
 /// The reused keys of each keyspace. At the default rate, the load reaches nearly all of them during the warm-up.
-const KEYS: u64 = 1000;
+pub(super) const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 1000;
 
 /// The size of a key that is written and deleted once. At the default rate, uncollected tombstones then exceed the allowed growth of the disk.
@@ -81,39 +80,6 @@ pub(super) struct Counts(BTreeMap<Activity, Count>);
 pub(super) fn keyspaces() -> String {
     let all = [(PLAIN, ""), (EXPIRING, ""), (ACCOUNTS, STRONG_ONLY)];
     String::from_iter(all.map(|(name, more)| keyspace_text(name, "register", SHARDS, more)))
-}
-
-/// Fills the tables in which the nodes remember request IDs. Their size is fixed, but the load would take hours to fill them, which looks
-/// like a leak.
-///
-/// Each item of a batch has a session ID of its own, which derives from the ID of the batch's session. So every write here adds an answer,
-/// and once the answers are full, an evicted session. At the other nodes, it adds a foreign request ID.
-pub(super) async fn fill_request_tables(stage: &Stage) -> Result<()> {
-    let caps = BatchSizes::default().caps;
-    let writes = (caps.recent_answers + caps.recent_sessions).max(caps.foreign_request_ids);
-    // Each node overwrites its own part of the reused keys, so the writes do not conflict.
-    let keys = KEYS as usize / REGIONS;
-    let fills = (0..REGIONS).map(async |node| {
-        let client = stage.connect(node, [node]).await?;
-        for _ in 0..writes.div_ceil(keys) {
-            retry(async || {
-                let own = node * keys..(node + 1) * keys;
-                let items = own.map(|it| BatchItem::put(it.to_string(), "v"));
-                let batch = client.session().batch_write(PLAIN, items);
-                // Waiting for the other regions leaves no backlog for the first samples.
-                let batch = batch
-                    .level(Consistency::Eventual)
-                    .ack_regions(REGIONS as u8 - 1);
-                for result in batch.await?.results {
-                    result?;
-                }
-                Ok(())
-            })
-            .await?;
-        }
-        anyhow::Ok(())
-    });
-    try_join_all(fills).await.map(drop)
 }
 
 pub(super) struct Load {
