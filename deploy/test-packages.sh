@@ -239,10 +239,10 @@ run_programs() {
     step="a program with hansa-client"
     local name said file members='"git"'
     block 1 | sed "s,path = \"../hansa/client\",git = \"file://$checkout\"," | program git
-    [[ $all = no ]] || members+=', "hansa-0.3.0"'
+    [[ $all = no ]] || members+=', "hansa-0.4.0"'
     {
         block 2
-        for name in backup consistency linkproxy node; do printf 'hansa-%s = { path = "hansa-%s-0.3.0" }\n' "$name" "$name"; done
+        for name in backup consistency linkproxy node; do printf 'hansa-%s = { path = "hansa-%s-0.4.0" }\n' "$name" "$name"; done
         printf '\n[workspace]\nmembers = [%s]\n' "$members"
     } | program crates
     mv "$work/git" "$work/crates/"
