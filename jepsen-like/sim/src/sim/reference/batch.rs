@@ -3,11 +3,15 @@
 //! If a node declines to share the entry, the client gives up. The separate puts that would follow are ordinary writes.
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Stage;
+use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::record::RequestId;
-use hansa_consistency::replica::inspection::is_accepted_elsewhere;
+use hansa_consistency::replica::inspection::{self, is_accepted_elsewhere};
+use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::{Answer, Refusal, Reply, Request};
 use hansa_consistency::version::Stamp;
 
+use crate::sim::node::Node;
 use crate::sim::world::World;
 
 /// The distance between the sessions of a batch's puts. The sessions of different clients are closer together.
@@ -38,15 +42,55 @@ pub(super) fn timestamps(result: &Result<Reply, Refusal>) -> Vec<Hlc> {
     versions.map(|it| it.unwrap_or_default().1).collect()
 }
 
-/// Describes an acknowledged batch whose shard has several replicas in every region, so that its writer had a neighbor. Runs with
-/// rebalancing are not checked, because the replicas may have changed since the write.
-pub(super) fn find_neighbors(world: &World, answer: &Answer) -> Option<String> {
-    let Answer::Page { rows, .. } = answer else {
-        return None;
-    };
-    let replicas = world.topology().replicas(rows.first()?.row.shard());
-    let has_neighbors = world.profile.move_us == 0 && replicas.values().all(|it| it.len() > 1);
-    has_neighbors.then(|| format!("puts share an entry in a shard with the replicas {replicas:?}"))
+/// The other replicas that commit a node's entries, according to the configuration that this node knows. Nodes learn of a rebalancing stage
+/// at different times, so the newest configuration does not show whether the node could share an entry.
+#[derive(PartialEq, Eq)]
+pub(super) struct Neighbors {
+    shard: ShardId,
+    nodes: Vec<NodeId>,
+    /// The node's configuration version, which only increases within one `life`.
+    version: u64,
+    life: u64,
+}
+
+impl Neighbors {
+    /// Returns `None` if the node is down, does not serve the shard, or is the shard's sole replica in its region.
+    pub(super) fn of(node: &Node, shard: ShardId) -> Option<Neighbors> {
+        let replica = node.replica.as_ref()?;
+        let near = |it: &Topology| it.replicas(shard).remove(&node.region).unwrap_or_default();
+        let target = near(inspection::topology(replica));
+        let known = replica.configuration();
+        let under_way = known.and_then(|it| it.moves.under_way.as_ref());
+        let (mut nodes, joining) = match under_way.filter(|it| it.stage < Stage::Moved) {
+            // A sole replica that moves to another sole replica keeps committing alone.
+            Some(it) if it.stage == Stage::Joint && target.len() > 1 => (near(&it.from), target),
+            Some(it) => (near(&it.from), Vec::new()),
+            None => (target, Vec::new()),
+        };
+        let serves = nodes.contains(&node.id);
+        nodes.extend(joining);
+        nodes.retain(|it| *it != node.id);
+        nodes.sort_unstable();
+        nodes.dedup();
+        (serves && !nodes.is_empty()).then_some(Neighbors {
+            shard,
+            nodes,
+            version: known.map_or(0, |it| it.version),
+            life: node.life,
+        })
+    }
+
+    /// Describes the violation by a node that has acknowledged a batch, and had these neighbors when the batch was sent. If the node has
+    /// restarted or learned another configuration since then, it may have been alone during the write.
+    pub(super) fn find_violation(&self, node: &Node) -> Option<String> {
+        let is_unchanged = Neighbors::of(node, self.shard)? == *self;
+        is_unchanged.then(|| {
+            format!(
+                "puts share an entry although the writer has the neighbors {:?} in configuration {}",
+                self.nodes, self.version
+            )
+        })
+    }
 }
 
 /// The last put of a batch as a single write.

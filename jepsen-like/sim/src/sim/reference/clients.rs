@@ -13,7 +13,7 @@ use hansa_consistency::unstable::clear::Deletion;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
-use super::batch;
+use super::batch::{self, Neighbors};
 use super::call::{Call, NO_REQUEST, OPEN_US};
 use super::clearing::Clearing;
 use super::history::History;
@@ -81,6 +81,8 @@ struct Pending {
     due_us: u64,
     has_failed: bool,
     retry: Retry,
+    /// For a batch, the neighbors that its node had when the batch was sent.
+    neighbors: Option<Neighbors>,
 }
 
 impl Pending {
@@ -283,6 +285,9 @@ impl<'a> Clients<'a> {
         let Some(request) = request else {
             return;
         };
+        let is_batch = matches!(&operation, Operation::Write(it) if it.is_batch);
+        let writer = world.nodes.get(&node).filter(|_| is_batch);
+        let neighbors = writer.and_then(|it| Neighbors::of(it, request.command.shard()));
         let mut pending = Pending {
             operation,
             call: Call {
@@ -301,6 +306,7 @@ impl<'a> Clients<'a> {
             due_us: 0,
             has_failed: false,
             retry: Retry::new(&request, node, self.random.chance(MISSED_PERMILLE)),
+            neighbors,
         };
         pending.send(world, request, None);
         self.clients[index].pending = Some(pending);
@@ -333,8 +339,8 @@ impl<'a> Clients<'a> {
             Ok(reply) => {
                 (call.completed_us, call.is_acknowledged) = (world.now_us, true);
                 call.timestamp = (call.level != Level::Strong).then_some(reply.hlc);
-                if matches!(&pending.operation, Operation::Write(it) if it.is_batch)
-                    && let Some(text) = batch::find_neighbors(world, &reply.answer)
+                if let Some((neighbors, writer)) = pending.neighbors.as_ref().zip(node)
+                    && let Some(text) = neighbors.find_violation(writer)
                 {
                     history.violations.push(format!("{call}: {text}"));
                 }
