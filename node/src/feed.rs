@@ -24,6 +24,7 @@ use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Reason, Refusal};
 use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
+use tokio::task::JoinError;
 
 use self::ends::FeedEnds;
 use self::waiters::{Waiter, Waiters};
@@ -137,6 +138,9 @@ impl Feeds {
                 lock(&self.0).remove(&name);
                 return;
             }
+            if let Some(ends) = &feed.ends {
+                ends.free_unused();
+            }
             let mut all = lock(&self.0);
             // The map and this task each hold one reference, so a count above 2 means that a call is still using the feed.
             if feed.was_used.swap(false, Ordering::Relaxed) || Arc::strong_count(&feed) > 2 {
@@ -155,8 +159,12 @@ impl Feeds {
 async fn blocking<T: Send + 'static>(
     read: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Refusal> {
-    let read = tokio::task::spawn_blocking(read).await;
-    read.map_err(|it| Refusal::not_applied(Reason::StoreFailed, it.to_string()))
+    tokio::task::spawn_blocking(read).await.map_err(task_failed)
+}
+
+/// The error for a task that has panicked or was cancelled while it read the store.
+fn task_failed(error: JoinError) -> Refusal {
+    Refusal::not_applied(Reason::StoreFailed, error.to_string())
 }
 
 impl Feed {

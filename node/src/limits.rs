@@ -477,6 +477,10 @@ pub const FEED_TAIL_BYTES: usize = 4 << 20;
 /// index, or up to five while it renews the index and serves lagging readers (`feed/ends.rs`).
 pub(crate) const FEED_ENDS_BYTES: usize = 10 << 20;
 
+/// A feed frees the index of expiry times for its lagging readers after this long without such a reader. A shorter time would make a reader
+/// that pauses between its calls wait for another scan of the keyspace.
+pub(crate) const FEED_LAGGING_LINGER: Duration = Duration::from_secs(60);
+
 /// The most pages that a feed keeps in memory, including empty pages.
 pub const FEED_PAGES_MAX: usize = 4096;
 

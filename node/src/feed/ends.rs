@@ -4,14 +4,16 @@
 //! keyspace only when it starts. Every scan reads a frozen view, so it does not keep a snapshot open.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Instant;
 
 use hansa_consistency::changes::{ChangesError, Cursor, Ends, Filter, Page};
 use hansa_consistency::key::ShardId;
 use hansa_consistency::unstable::{Reason, Refusal};
 use tokio::task::JoinSet;
 
-use super::blocking;
+use super::{blocking, task_failed};
 use crate::driver::{DriverHandle, Tip};
+use crate::limits::FEED_LAGGING_LINGER;
 use crate::lock::lock;
 
 /// The pending expirations of a keyspace.
@@ -30,6 +32,23 @@ struct Lagging {
     ends: Option<Arc<Ends>>,
     /// The scan for the next index. The previous index stays in use meanwhile, so readers at different positions take turns.
     scan: Scan,
+    /// When a reader was last outside the feed's window.
+    used_at: Option<Instant>,
+}
+
+impl Lagging {
+    /// Returns the index to a reader, and keeps the index and the scan for that reader's next call.
+    fn borrow_at(&mut self, now: Instant) -> Option<Arc<Ends>> {
+        self.used_at = Some(now);
+        self.ends.clone()
+    }
+
+    fn free_if_unused(&mut self, now: Instant) {
+        let is_old = |it: Instant| now.saturating_duration_since(it) > FEED_LAGGING_LINGER;
+        if self.used_at.is_some_and(is_old) {
+            *self = Lagging::default();
+        }
+    }
 }
 
 /// At most one scan in the background. Dropping this cancels the scan.
@@ -48,10 +67,8 @@ impl Scan {
 
     /// Takes the index of a scan that has finished.
     fn take(&mut self) -> Result<Option<Ends>, Refusal> {
-        match self.0.try_join_next().transpose() {
-            Ok(found) => found.transpose(),
-            Err(error) => Err(Refusal::not_applied(Reason::StoreFailed, error.to_string())),
-        }
+        let joined = self.0.try_join_next().transpose();
+        joined.map_err(task_failed)?.transpose()
     }
 }
 
@@ -120,8 +137,13 @@ impl FeedEnds {
         if !matches!(page, Err(ChangesError::TooManyEnds)) {
             return page;
         }
-        let lagging = lock(&self.lagging).ends.clone();
+        let lagging = lock(&self.lagging).borrow_at(Instant::now());
         lagging.map_or(page, |it| tip.read(from, Some(&*it)))
+    }
+
+    /// Frees the index of the lagging readers and cancels its scan, if no reader has needed them for [`FEED_LAGGING_LINGER`].
+    pub(super) fn free_unused(&self) {
+        lock(&self.lagging).free_if_unused(Instant::now());
     }
 
     /// Takes one step toward an index for a cursor that no index covers. Returns `true` if a new index has become available.
@@ -144,5 +166,29 @@ impl FeedEnds {
         };
         lagging.ends = Some(Arc::new(found));
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn lagging_index_and_its_scan_are_freed_only_after_their_last_reader() {
+        let (index, start) = (Arc::new(Ends::default()), Instant::now());
+        let mut lagging = Lagging {
+            ends: Some(Arc::clone(&index)),
+            ..Lagging::default()
+        };
+        lagging.scan.0.spawn(std::future::pending());
+        for calls in 0..3_u32 {
+            let now = start + FEED_LAGGING_LINGER * calls;
+            lagging.free_if_unused(now);
+            assert!(lagging.borrow_at(now).is_some());
+            assert!(!lagging.scan.0.is_empty());
+        }
+        lagging.free_if_unused(start + FEED_LAGGING_LINGER * 4);
+        assert_eq!(Arc::strong_count(&index), 1);
+        assert!(lagging.scan.0.is_empty());
     }
 }
