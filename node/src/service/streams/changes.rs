@@ -109,9 +109,18 @@ enum FeedRead {
     Page(Page, Arc<Tip>),
     /// This node has not caught up with the cursor yet.
     Behind(Cursor, Arc<Tip>),
-    /// There is no tip to start from yet, because the node is waiting for these nodes. Without nodes, the feed may be scanning for
-    /// expirations.
+    /// There is no tip to start from yet, because the node is waiting for these nodes. Without nodes, the feed is starting or
+    /// restarting.
     NoTip(Vec<NodeId>),
+    /// The feed is scanning for the expirations after the cursor.
+    AwaitsEnds,
+}
+
+/// The outcome of reading the store.
+enum StoreRead {
+    Page(Box<Page>),
+    /// No index of expiry times covers the cursor. The caller must call [`Feed::find_ends_after`], and read again later.
+    OutsideWindow,
 }
 
 impl Edge {
@@ -282,7 +291,7 @@ impl Edge {
                 FeedRead::Page(page, _) => {
                     page.has_news() || page.more || wanted.start.reads_rows()
                 }
-                FeedRead::Behind(..) | FeedRead::NoTip(_) => false,
+                FeedRead::Behind(..) | FeedRead::NoTip(_) | FeedRead::AwaitsEnds => false,
             };
             if !advances {
                 self.check_stores_changes(&wanted.filter)?;
@@ -292,7 +301,8 @@ impl Edge {
                 matches!(look, FeedRead::Behind(..)).then(|| feed.demand.follow(Bytes::new()));
             let (bell, until) = match look {
                 FeedRead::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
-                FeedRead::NoTip(_) => (moved, wanted.deadline),
+                FeedRead::AwaitsEnds if now >= wanted.deadline => return Err(late()),
+                FeedRead::NoTip(_) | FeedRead::AwaitsEnds => (moved, wanted.deadline),
                 FeedRead::Behind(cursor, tip) if !tip.resolved.is_stable => {
                     wanted.start = Start::Cursor(cursor);
                     (moved, wanted.covered_by)
@@ -429,12 +439,12 @@ impl Edge {
         let page = timeout_at(wanted.deadline, page)
             .await
             .map_err(|_| late())??;
-        let Some(page) = page else {
+        let StoreRead::Page(page) = page else {
             feed.find_ends_after(&tip, &cursor, &self.driver)
                 .map_err(|it| self.stream_failure(filter, it))?;
-            return Ok(FeedRead::NoTip(Vec::new()));
+            return Ok(FeedRead::AwaitsEnds);
         };
-        Ok(FeedRead::Page(page, tip))
+        Ok(FeedRead::Page(*page, tip))
     }
 
     /// Converts an error that the feed reports instead of a tip. If the error says that the keyspace has lost its only voting replica,
@@ -488,14 +498,14 @@ impl Edge {
         Failure::cursor_too_old(oldest.ms() + 1, ago)
     }
 
-    /// Reads one page. Returns `None` if the feed must first find the expirations after the cursor.
+    /// Reads one page on a separate thread.
     async fn read_store(
         &self,
         feed: Arc<Feed>,
         tip: Arc<Tip>,
         cursor: Cursor,
         wanted: &ChangesQuery,
-    ) -> Result<Option<Page>, Failure> {
+    ) -> Result<StoreRead, Failure> {
         let (filter, is_log) = (wanted.filter.clone(), wanted.is_log);
         let awaits_history = tip.resolved.awaits_history();
         let turn = Arc::clone(&self.streams.changes.reads)
@@ -509,8 +519,8 @@ impl Edge {
             }
         });
         match read.await.map_err(|it| Failure::internal(it.to_string()))? {
-            Ok(page) => Ok(Some(page)),
-            Err(ChangesError::TooManyEnds) => Ok(None),
+            Ok(page) => Ok(StoreRead::Page(Box::new(page))),
+            Err(ChangesError::TooManyEnds) => Ok(StoreRead::OutsideWindow),
             Err(ChangesError::TooOld { oldest }) => Err(self.too_old(oldest, awaits_history)),
             Err(damage) => Err(Failure::rejected(
                 Reason::Damaged,

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::transport::Channel;
 
 use super::wire::ReplyOptions;
-use super::{ChangesQuery, FeedRead, Start, late};
+use super::{ChangesQuery, FeedRead, Start, StoreRead, late};
 use crate::failure::Failure;
 use crate::limits::{
     GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
@@ -269,8 +269,8 @@ impl Edge {
                 FeedRead::Page(_, newest) if is_over || until.is_covered(&newest.resolved) => {
                     let tip = newest.between(&cursor.times, &until.times, room);
                     let page = self.read_store(feed.clone(), tip.clone(), cursor.clone(), &wanted);
-                    if let Some(page) = page.await? {
-                        break (page, tip);
+                    if let StoreRead::Page(page) = page.await? {
+                        break (*page, tip);
                     }
                     if Instant::now() >= wanted.deadline {
                         return Err(late());
