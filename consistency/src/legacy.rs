@@ -60,6 +60,7 @@ macro_rules! released_enum {
     };
 }
 
+mod changes;
 pub mod clear;
 mod message;
 pub(crate) mod register;

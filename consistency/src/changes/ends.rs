@@ -152,28 +152,15 @@ impl Ends {
         Ok(())
     }
 
-    /// Updates the index with the keyspace's latest changes, which must be complete up to the timestamps in `resolved`. Also drops the rows
-    /// that expired so long ago that they may have been garbage-collected.
-    ///
-    /// # Errors
-    /// None. The result type remains for compatibility.
-    pub fn follow(
-        &mut self,
-        changes: &[RowChange],
-        resolved: &Resolved,
-    ) -> Result<(), ChangesError> {
-        self.apply(changes, self.position, resolved.forgotten);
-        Ok(())
-    }
-
-    /// Like [`Ends::follow`], and also moves the position of the window to the end of the page.
+    /// Updates the index with the keyspace's next page of changes, and moves the position of the window to the end of that page. Also drops
+    /// the rows that expired so long ago that they may have been garbage-collected.
     #[doc(hidden)]
     pub fn follow_page(&mut self, page: &Page, resolved: &Resolved) {
         let position = page.cursor.times.newest();
         self.apply(&page.changes, position, resolved.forgotten);
     }
 
-    fn apply(&mut self, changes: &[RowChange], position: Hlc, forgotten: Hlc) {
+    pub(crate) fn apply(&mut self, changes: &[RowChange], position: Hlc, forgotten: Hlc) {
         self.position = position;
         self.remove_until(forgotten);
         for change in changes.iter().filter(|it| it.current) {
