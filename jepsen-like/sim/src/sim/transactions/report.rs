@@ -8,6 +8,10 @@ use hansa_jepsen_check::transactions::History;
 /// The number of runs from which the counts must reach their minimums. Faults can dominate fewer runs.
 const JUDGED_FROM_RUNS: u64 = 20;
 
+/// The smallest minimum that is checked, in events. A sample that requires only one event can lack it by chance, so a rare event needs more
+/// runs than [`JUDGED_FROM_RUNS`].
+const JUDGED_FROM_EVENTS: u64 = 2;
+
 /// The transactions of one run.
 #[derive(Debug)]
 pub struct Report {
@@ -160,7 +164,10 @@ impl Counts {
     pub(crate) fn shortfalls(&self) -> Vec<String> {
         let (runs, (subject, events)) = (self.get(Count::Run), self.events());
         let rare = events.iter().filter(|(event, _, least)| {
-            runs >= JUDGED_FROM_RUNS && self.get(*event) * 100 < least * runs
+            let required = least * runs / 100;
+            runs >= JUDGED_FROM_RUNS
+                && required >= JUDGED_FROM_EVENTS
+                && self.get(*event) < required
         });
         rare.map(|(event, name, _)| {
             format!(
@@ -195,5 +202,19 @@ mod tests {
                 .shortfalls()
                 .contains(&"20 runs with transactions had only 0 commits under faults".to_owned())
         );
+    }
+
+    #[test]
+    fn counts_require_a_rare_event_only_in_enough_runs() {
+        let lacks_replays = |runs: u64, replays: u64| {
+            let counts = Counts([(Count::Run, runs), (Count::Replayed, replays)].into());
+            let shortfalls = counts.shortfalls();
+            ["replayed replies", "replayed etags"]
+                .map(|name| shortfalls.iter().any(|it| it.ends_with(name)))
+        };
+        assert_eq!(lacks_replays(23, 0), [false, false]);
+        assert_eq!(lacks_replays(40, 1), [true, false]);
+        assert_eq!(lacks_replays(59, 2), [false, false]);
+        assert_eq!(lacks_replays(200, 10), [false, true]);
     }
 }
