@@ -12,11 +12,11 @@
 //!   one that was sent alone.
 //! - Each put has its own timestamp, and so its own etag. The entry has the last of these timestamps. Puts of siblings share no
 //!   entry, because the etag of a sibling depends only on its log position.
-//! - Only the sole replica of a shard in its region shares entries. A change stream delivers the writes of one region by timestamp, and a
+//! - Only the sole writer of a shard in its region shares entries. A change stream delivers the writes of one region by timestamp, and a
 //!   neighbor's write could have a timestamp between those of two puts.
 
 use crate::clock::Hlc;
-use crate::key::Row;
+use crate::key::{Row, ShardId};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
 use crate::mutants::Mutant;
 use crate::record::{Change, RequestId};
@@ -70,6 +70,14 @@ fn id_of(request: &Request, session: u64) -> Option<RequestId> {
 }
 
 impl Replica {
+    /// Whether another node of this region may write to the shard. During a move, the old and the new replica may both serve writes, because
+    /// they learn of the last stage at different times.
+    fn has_other_local_writer(&self, shard: ShardId) -> bool {
+        let writers = self.shards.get(&shard).map(|it| it.placement.writers());
+        let local = writers.and_then(|it| it.regions().get(&self.me.region));
+        local.is_some_and(|nodes| nodes.iter().any(|it| *it != self.me.node))
+    }
+
     /// Computes the changes of a shared entry, and an answer that lists each row with its etag. Nothing is written yet.
     ///
     /// `hlc` is the timestamp of the first put, and is advanced to that of the last put.
@@ -80,7 +88,7 @@ impl Replica {
         dot: Dot,
         hlc: &mut Hlc,
     ) -> Result<(Vec<Change>, Answer), Refusal> {
-        let has_neighbors = !self.neighbours(request.command.shard()).is_empty();
+        let has_neighbors = self.has_other_local_writer(request.command.shard());
         if has_neighbors && !self.rules.broken(Mutant::SharedEntryAmongNeighbors) {
             return Err(not_shared());
         }

@@ -42,7 +42,7 @@ pub(super) fn timestamps(result: &Result<Reply, Refusal>) -> Vec<Hlc> {
     versions.map(|it| it.unwrap_or_default().1).collect()
 }
 
-/// The other replicas that commit a node's entries, according to the configuration that this node knows. Nodes learn of a rebalancing stage
+/// The other writers of a shard in a node's region, according to the configuration that this node knows. Nodes learn of a rebalancing stage
 /// at different times, so the newest configuration does not show whether the node could share an entry.
 #[derive(PartialEq, Eq)]
 pub(super) struct Neighbors {
@@ -54,21 +54,22 @@ pub(super) struct Neighbors {
 }
 
 impl Neighbors {
-    /// Returns `None` if the node is down, does not serve the shard, or is the shard's sole replica in its region.
+    /// Returns `None` if the node is down, does not serve the shard, or is the shard's sole writer in its region.
     pub(super) fn of(node: &Node, shard: ShardId) -> Option<Neighbors> {
         let replica = node.replica.as_ref()?;
         let near = |it: &Topology| it.replicas(shard).remove(&node.region).unwrap_or_default();
         let target = near(inspection::topology(replica));
         let known = replica.configuration();
         let under_way = known.and_then(|it| it.moves.under_way.as_ref());
-        let (mut nodes, joining) = match under_way.filter(|it| it.stage < Stage::Moved) {
-            // A sole replica that moves to another sole replica keeps committing alone.
-            Some(it) if it.stage == Stage::Joint && target.len() > 1 => (near(&it.from), target),
-            Some(it) => (near(&it.from), Vec::new()),
+        // The replicas that serve writes in the node's stage, and those that may do so in the previous or the next stage.
+        let (mut nodes, others) = match under_way {
+            Some(it) if it.stage == Stage::Learning => (near(&it.from), Vec::new()),
+            Some(it) if it.stage == Stage::Joint => (near(&it.from), target),
+            Some(it) => (target, near(&it.from)),
             None => (target, Vec::new()),
         };
         let serves = nodes.contains(&node.id);
-        nodes.extend(joining);
+        nodes.extend(others);
         nodes.retain(|it| *it != node.id);
         nodes.sort_unstable();
         nodes.dedup();
