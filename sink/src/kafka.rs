@@ -10,12 +10,14 @@
 //! 2. `kafka/message.rs`: the format of a message.
 //! 3. `kafka/settings.rs` and `kafka/log.rs`: librdkafka's configuration and log.
 //! 4. `kafka/split.rs`: resends a rejected batch in smaller parts.
-//! 5. `kafka/prune.rs` and `kafka/reader.rs`: remove deleted rows from the topic after a rewind.
-//! 6. `kafka/origin.rs`: protects the topic from an unrelated cluster.
+//! 5. `kafka/producer.rs`: replaces a producer that cannot recover.
+//! 6. `kafka/prune.rs` and `kafka/reader.rs`: remove deleted rows from the topic after a rewind.
+//! 7. `kafka/origin.rs`: protects the topic from an unrelated cluster.
 
 mod log;
 mod message;
 mod origin;
+mod producer;
 mod prune;
 mod reader;
 mod settings;
@@ -23,15 +25,15 @@ mod split;
 
 use std::sync::Arc;
 
-use anyhow::anyhow;
 use hansa_client::{Client, Delivery};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::producer::{FutureProducer, Producer as _};
+use rdkafka::producer::FutureProducer;
 use tokio::sync::{Mutex, RwLock};
 use tokio::time::{Instant, timeout_at};
 
 use self::log::Log;
 use self::message::Message;
+use self::producer::Stall;
 use self::prune::Prepared;
 pub(crate) use self::settings::Topic;
 use self::split::{Report, Split};
@@ -47,10 +49,10 @@ pub(crate) struct Kafka {
     source: Source,
     topic: Topic,
     log: Log,
-    producer: FutureProducer<Log>,
-    /// librdkafka batches the messages of all workers together. A worker that must control the contents of a batch takes the
-    /// write lock. All other sends take the read lock.
-    producer_turn: RwLock<()>,
+    /// librdkafka batches the messages of all workers together. A worker that must control the contents of a batch, or
+    /// that checks the producer, takes the write lock. All other sends take the read lock.
+    producer: RwLock<FutureProducer<Log>>,
+    stall: std::sync::Mutex<Stall>,
     /// Held by the worker that prunes the topic.
     preparing: Mutex<()>,
     /// `None` at startup and during pruning.
@@ -70,14 +72,14 @@ impl Kafka {
         if let Some(warning) = &log.authentication_hint {
             source.health.log(&format!("warning: {warning}"));
         }
-        let producer = topic.producer_settings().create_with_context(log.clone());
+        let producer = producer::create(topic, &log)?;
         Ok(Kafka {
             client: client.clone(),
             source: source.clone(),
             topic: topic.clone(),
             log,
-            producer: producer.map_err(settings::refusal)?,
-            producer_turn: RwLock::default(),
+            producer: RwLock::new(producer),
+            stall: std::sync::Mutex::default(),
             preparing: Mutex::default(),
             prepared: std::sync::Mutex::default(),
             origin: Mutex::default(),
@@ -88,10 +90,10 @@ impl Kafka {
     async fn produce(&self, messages: &[Message]) -> DeliveryOutcome {
         let due = Instant::now() + self.topic.timeout;
         let mut split = Split::new(messages.iter().map(|it| &it.key[..]).collect());
-        if let Ok(_shared) = timeout_at(due, self.producer_turn.read()).await
+        if let Ok(producer) = timeout_at(due, self.producer.read()).await
             && let Some(group) = split.next_group()
         {
-            let reports = self.send(messages, &group, due).await;
+            let reports = self.send(&producer, messages, &group, due).await;
             let rejected = reports.iter().find(|it| matches!(it, Report::Rejected(_)));
             if let Some(Report::Rejected(why)) = rejected {
                 self.source.health.warn(&format!(
@@ -102,28 +104,30 @@ impl Kafka {
             split.record(&group, reports, false);
         }
         if !split.is_finished()
-            && let Ok(_exclusive) = timeout_at(due, self.producer_turn.write()).await
+            && let Ok(producer) = timeout_at(due, self.producer.write()).await
         {
             while Instant::now() < due
                 && let Some(group) = split.next_group()
             {
-                let reports = self.send(messages, &group, due).await;
+                let reports = self.send(&producer, messages, &group, due).await;
                 split.record(&group, reports, true);
             }
         }
-        let fatal = self.producer.client().fatal_error();
-        DeliveryOutcome {
-            end: fatal.map(|(_, why)| anyhow!("the Kafka producer failed permanently: {why}")),
-            ..split.outcome
-        }
+        split.outcome
     }
 
     /// Sends the messages with the indexes in `group`, and waits for their reports until `due`.
-    async fn send(&self, messages: &[Message], group: &[usize], due: Instant) -> Vec<Report> {
+    async fn send(
+        &self,
+        producer: &FutureProducer<Log>,
+        messages: &[Message],
+        group: &[usize],
+        due: Instant,
+    ) -> Vec<Report> {
         let mut sent = Vec::new();
         for index in group {
             let record = messages[*index].record(&self.topic.name);
-            sent.push(self.producer.send_result(record).map_err(|it| it.0));
+            sent.push(producer.send_result(record).map_err(|it| it.0));
         }
         let mut reports = Vec::new();
         for sent in sent {
@@ -137,6 +141,10 @@ impl Kafka {
                 },
             });
         }
+        let has_failed = reports
+            .iter()
+            .any(|it| matches!(it, Report::Unavailable(_)));
+        self.stall().record_send(has_failed);
         reports
     }
 }
@@ -173,10 +181,11 @@ impl Destination for Kafka {
     }
 
     fn is_prepared(&self, position: Position) -> bool {
-        !self.needs_pruning_check(position)
+        !self.needs_producer_check() && !self.needs_pruning_check(position)
     }
 
     async fn prepare(&self, position: Position) -> anyhow::Result<()> {
+        self.replace_producer_if_needed().await?;
         self.prune_if_needed(position).await
     }
 

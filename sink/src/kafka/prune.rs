@@ -153,7 +153,7 @@ impl Kafka {
         }
         let before = self.prepared().take();
         // Waits for the deliveries in flight.
-        drop(self.producer_turn.write().await);
+        drop(self.producer.write().await);
         // A restore changes the origin, and also the generation.
         let origin = self.own_origin().await?;
         *self.origin.lock().await = Some(origin);
@@ -256,10 +256,8 @@ impl Kafka {
     }
 
     async fn write_tombstones(&self, tombstones: &[Message]) -> anyhow::Result<()> {
+        self.replace_producer_if_needed().await?;
         let outcome = self.produce(tombstones).await;
-        if let Some(fatal) = outcome.end {
-            return Err(fatal);
-        }
         if let Contact::Unavailable { why, .. } = outcome.contact {
             return Err(Unavailable(why).into());
         }

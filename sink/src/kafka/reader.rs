@@ -13,7 +13,7 @@ use super::Topic;
 use super::log::Log;
 
 /// The timeout of a request for metadata or offsets.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time without a message after which reading fails. It is long, because a retry starts again from the beginning.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);

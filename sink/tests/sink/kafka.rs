@@ -234,3 +234,45 @@ async fn topic_converges_after_a_rejection_an_outage_and_a_rewind() {
     let mut tombstones = topic.read().iter().filter(is_tombstone);
     assert!(!tombstones.any(|it| rows.contains_key(it.key().unwrap())));
 }
+
+#[tokio::test]
+async fn producer_is_replaced_after_a_fatal_error_and_after_a_stall() {
+    let (world, mut topic) = (World::start(false).await, Topic::start());
+    let _running = world.run(&topic.sink());
+    let row = |value: &str| BTreeMap::from([(b"orders/1".to_vec(), value.as_bytes().to_vec())]);
+    let put = async |value: &str| {
+        let value = value.as_bytes().to_vec();
+        world
+            .client
+            .put("profiles", "orders/1", value)
+            .await
+            .unwrap();
+    };
+    let replacements = || world.said().matches("replacing the Kafka producer").count();
+    put("first").await;
+    until("the first value", async || {
+        topic.compacted() == row("first")
+    })
+    .await;
+
+    // The first error is fatal. librdkafka retries the second silently, and reports the third for each message.
+    for error in [
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER,
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_PRODUCER_ID,
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_PRODUCER_EPOCH,
+    ] {
+        let (before, errors) = (replacements(), [error; 1000]);
+        let (older, newer) = (format!("{error:?} 1"), format!("{error:?} 2"));
+        topic
+            .brokers
+            .request_errors(RDKafkaApiKey::Produce, &errors);
+        put(&older).await;
+        put(&newer).await;
+        until("a new producer", async || replacements() > before).await;
+        topic.brokers.clear_request_errors(RDKafkaApiKey::Produce);
+        until("the newer value", async || topic.compacted() == row(&newer)).await;
+    }
+    let said = world.said();
+    assert!(!said.contains("error: sink"), "the sink kept running");
+    assert!(!said.contains("delivery failed"), "no try was used");
+}
