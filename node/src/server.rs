@@ -47,7 +47,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hansa_certs::CertsError;
-use hansa_consistency::configuration::Configuration;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{Opened, Retention};
@@ -79,7 +78,7 @@ use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Dialler, Outboxes, Peers};
 use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
-use crate::service::{self, Edge};
+use crate::service::{self, Edge, Offer};
 use crate::settings::{
     HttpSettings, Join, LiveNames, Names, SettingsError, StorageSettings, TopologySpec,
 };
@@ -309,10 +308,8 @@ enum StopReason {
     Requested,
     /// Its store is outdated, because its region was evicted.
     Outdated(Eviction),
-    /// It has no data, and its topology file conflicts with this configuration of its peers.
-    Offered(Arc<Configuration>),
-    /// It has lost its disk, and has served outside the cluster that has this configuration.
-    Replaced(Arc<Configuration>),
+    /// A peer's configuration replaces its topology file and its store.
+    Offered(Offer),
     /// These tables are damaged, and the node restarts to replace them.
     Damaged(Vec<DamagedTable>),
     /// Its store has failed on a full disk, which has room again.
@@ -327,7 +324,7 @@ impl StopReason {
         // Notify the supervisor only of a real stop and not of a restart, because a supervisor kills a process that announces its stop
         // and does not exit soon.
         match self {
-            StopReason::Outdated(_) | StopReason::Offered(_) | StopReason::Replaced(_) => {
+            StopReason::Outdated(_) | StopReason::Offered(_) => {
                 tracing::info!(node, "restarting with an empty store")
             }
             StopReason::Damaged(_) => tracing::warn!(node, "restarting to replace damaged files"),
@@ -389,7 +386,6 @@ async fn prepare_next_start(
             begin_renewal(settings, Arc::clone(store), me, eviction).await?
         }
         StopReason::Offered(offered) => take_offered(settings, Arc::clone(store), offered).await?,
-        StopReason::Replaced(theirs) => rejoin_cluster(settings, Arc::clone(store), theirs).await?,
         StopReason::Requested => {
             store.begin_close();
             let merged = timeout(STOP_WITHIN, maintenance.stop()).await;
@@ -723,7 +719,6 @@ impl NetworkTasks {
             let end = tokio::select! {
                 eviction = self.handle.outdated() => StopReason::Outdated(eviction),
                 Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
-                Some(theirs) = self.edge.store_replaced() => StopReason::Replaced(theirs),
                 tables = tables_to_heal(&self.edge, store, found) => StopReason::Damaged(tables),
                 () = space_freed(store, &settings.data_dir) => StopReason::SpaceFreed,
             };
@@ -785,46 +780,40 @@ async fn begin_renewal(
     Ok(begun.map_err(|error| start_error("restarting with an empty store")(error.into()))??)
 }
 
-/// Makes the next startup use the peers' configuration, unless a client has written in the meantime.
+/// Makes the next startup use the peers' configuration and a new store, unless the store no longer qualifies for the offer.
 async fn take_offered(
     settings: &Settings,
     store: Arc<dyn Store>,
-    offered: Arc<Configuration>,
+    offer: Offer,
 ) -> Result<(), ServeError> {
     let dir = settings.data_dir.clone();
-    let take = move || configuration::begin_anew(&dir, &*store, &offered);
-    let taken = tokio::task::spawn_blocking(take)
-        .await
-        .map_err(io::Error::from);
-    if !taken.flatten().map_err(start_error(
+    let take = move || -> io::Result<()> {
+        match offer {
+            Offer::FileConflicts(theirs) => {
+                if !configuration::begin_anew(&dir, &*store, &theirs)? {
+                    tracing::error!(
+                        "this node has data that was written with a topology different from the cluster's; export the data, then \
+                         start the node with an empty data directory"
+                    );
+                }
+            }
+            Offer::StoreReplaced(theirs) => {
+                if configuration::abandon_store(&dir, &*store, &theirs)? {
+                    tracing::error!(
+                        "this node lost its data and started with an outdated topology file, so it ran as a separate cluster; it now \
+                         recovers from its peers. Any writes that it accepted since then are not in the cluster, and stay in the newest \
+                         quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
+                    );
+                }
+            }
+        }
+        Ok(())
+    };
+    let taken = tokio::task::spawn_blocking(take).await;
+    let taken = taken.map_err(io::Error::from).flatten();
+    taken.map_err(start_error(
         "adopting the cluster configuration from the peers",
-    ))? {
-        tracing::error!(
-            "this node has data that was written with a topology different from the cluster's; export the data, then \
-             start the node with an empty data directory"
-        );
-    }
-    Ok(())
-}
-
-/// Makes the next startup use the peers' configuration, and set aside the store with which the node has served outside the cluster.
-async fn rejoin_cluster(
-    settings: &Settings,
-    store: Arc<dyn Store>,
-    theirs: Arc<Configuration>,
-) -> Result<(), ServeError> {
-    let dir = settings.data_dir.clone();
-    let abandon = move || configuration::abandon_store(&dir, &*store, &theirs);
-    let abandoned = tokio::task::spawn_blocking(abandon).await;
-    let abandoned = abandoned.map_err(io::Error::from).flatten();
-    if abandoned.map_err(start_error("rejoining the cluster"))? {
-        tracing::error!(
-            "this node lost its data and started with an outdated topology file, so it ran as a separate cluster; it now \
-             recovers from its peers. Any writes that it accepted since then are not in the cluster, and stay in the newest \
-             quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
-        );
-    }
-    Ok(())
+    ))
 }
 
 /// Opens the data directory on a blocking thread. Returns `None` if the shutdown came first.

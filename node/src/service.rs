@@ -57,6 +57,7 @@ use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
 use self::sites::{Link, SiteFindings};
 use self::streams::StreamState;
+pub(crate) use self::topology::Offer;
 use self::topology::TopologyState;
 use self::transactions::TransactionState;
 use crate::access::rules::Rules;

@@ -269,6 +269,27 @@ impl PeerService {
             .then_some(node)
     }
 
+    /// Checks that a connection may act as the node `name`.
+    fn authenticate(
+        &self,
+        shown: &Credentials,
+        names: &Names,
+        name: &str,
+    ) -> Result<(), HelloError> {
+        if self.edge.access().denies(shown) {
+            return Err(HelloError::Denied(name.to_owned()));
+        }
+        let is_proved = match names.node(name) {
+            Some(peer) => may_speak_as(&shown.who, peer),
+            // The peer may have joined after this node's topology file was written, so check its certificate by name.
+            None => shown.who == Who::Anybody || shown.proves_node(name, names.cluster_id()),
+        };
+        match is_proved {
+            true => Ok(()),
+            false => Err(HelloError::Unproved(name.to_owned())),
+        }
+    }
+
     pub(crate) fn new(edge: Arc<Edge>, greeting: Arc<Greeting>) -> PeerService {
         PeerService {
             edge,
@@ -549,31 +570,18 @@ impl Peer for PeerService {
         };
         let (names, me) = (&self.edge.names(), self.edge.node);
         let shown = shown.current(names);
-        // The peer may have joined after this node's topology file was written, so check its certificate by name.
-        let is_node = (shown.who == Who::Anybody
-            || shown.proves_node(&hello.node, names.cluster_id()))
-            && !self.edge.access().denies(&shown);
-        if is_node && self.edge.detect_replaced_store(&hello) {
+        let identity = self.authenticate(&shown, names, &hello.node);
+        let peer = check_hello(names, me, &hello).and_then(|peer| match self.edge.is_joining() {
+            true => Err(HelloError::OtherLayout),
+            false => Ok(peer),
+        });
+        let conflicts = peer == Err(HelloError::OtherLayout) && names.node(&hello.node).is_some();
+        if identity.is_ok() && self.edge.offer(&hello.configuration, conflicts) {
             return Err(refused_peer(
                 "the node has lost its data, and is restarting with the cluster's configuration",
             ));
         }
-        let peer = check_hello(names, me, &hello).and_then(|peer| {
-            if self.edge.is_joining() {
-                return Err(HelloError::OtherLayout);
-            }
-            if self.edge.access().denies(&shown) {
-                return Err(HelloError::Denied(hello.node.clone()));
-            }
-            let unproved = || HelloError::Unproved(hello.node.clone());
-            may_speak_as(&shown.who, peer)
-                .then_some(peer)
-                .ok_or_else(unproved)
-        });
-        let is_proved = |peer| may_speak_as(&shown.who, peer) && !self.edge.access().denies(&shown);
-        if peer == Err(HelloError::OtherLayout) && names.node(&hello.node).is_some_and(is_proved) {
-            self.edge.offer(&hello.configuration);
-        }
+        let peer = peer.and_then(|peer| identity.map(|()| peer));
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
         self.edge.heard().greeted(peer);

@@ -7,8 +7,7 @@
 //! This directory turns operator requests into proposals.
 //!
 //! This file serves `Cluster.ApplyTopology`. It derives the next topology from the newest version and proposes it. If
-//! another change is decided first, it starts again from that version. A node proposes only one change at a time. This
-//! file also handles a node without data whose topology file conflicts with the cluster's configuration.
+//! another change is decided first, it starts again from that version. A node proposes only one change at a time.
 //!
 //! # Reading order
 //!
@@ -20,7 +19,7 @@
 //! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
 //! 7. `topology/indexes.rs`: changing the definitions of indexes.
 //! 8. `topology/stored_format.rs`: whether this node knows the cluster's stored format.
-//! 9. `topology/replaced.rs`: detecting a lost disk despite an outdated topology file.
+//! 9. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
 
 mod deciding;
 mod defaults;
@@ -28,7 +27,7 @@ mod eviction;
 mod format1;
 mod indexes;
 mod joining;
-mod replaced;
+mod offer;
 mod stored_format;
 
 use std::collections::BTreeSet;
@@ -37,7 +36,6 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Change, Configuration, FORMAT_4, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
@@ -48,6 +46,7 @@ use tokio::task::spawn_blocking;
 
 pub(super) use self::deciding::undecided;
 use self::joining::JoiningNodes;
+pub(crate) use self::offer::Offer;
 use super::Edge;
 use crate::access::Principal;
 use crate::cipher::sha256;
@@ -67,10 +66,8 @@ pub(super) struct TopologyState {
     change_turn: tokio::sync::Mutex<()>,
     /// Held while a change is planned, because the memory budget does not cover a parsed topology file.
     plan_turn: Arc<tokio::sync::Mutex<()>>,
-    /// A peer's configuration that assigns other IDs than this node's topology file does.
-    offered: watch::Sender<Option<Arc<Configuration>>>,
-    /// A peer's configuration that shows that this node had another store before.
-    replaced: watch::Sender<Option<Arc<Configuration>>>,
+    /// A peer's configuration with which this node may have to restart.
+    offered: watch::Sender<Option<Offer>>,
     /// The state of the handshakes with peers, which records the stored formats (versions of the on-disk layout) that each node can read.
     /// The reference is weak because that state holds the store, which must close when the node stops.
     greeting: OnceLock<Weak<Greeting>>,
@@ -572,36 +569,6 @@ impl Edge {
             ),
             given_up: named(&mut under_way.given_up.iter().copied()),
         })
-    }
-
-    /// Whether this node still uses its topology file and has not stored any write.
-    pub(crate) fn is_unused(&self) -> bool {
-        let status = self.driver.status();
-        let known = status.configuration.as_ref();
-        known.is_none_or(|it| !it.is_applied())
-            && self.names().version() == 0
-            && status.entries_applied == 0
-            && status.entries_uncommitted == 0
-    }
-
-    /// Saves a peer's configuration that conflicts with this node's topology file, so that the node can switch to it. Ignores the
-    /// configuration unless this node still uses its file and has stored no writes.
-    pub(crate) fn offer(&self, configuration: &Bytes) {
-        if self.is_unused()
-            && let Ok(offered) = Configuration::from_record(configuration)
-        {
-            self.topology.offered.send_replace(Some(Arc::new(offered)));
-        }
-    }
-
-    /// Waits until `offer` has received a configuration for which `fits` returns true.
-    pub(crate) async fn offered(
-        &self,
-        fits: impl Fn(&Arc<Configuration>) -> bool,
-    ) -> Option<Arc<Configuration>> {
-        let mut offered = self.topology.offered.subscribe();
-        let fitting = offered.wait_for(|it| it.as_ref().is_some_and(&fits)).await;
-        fitting.ok().and_then(|it| it.clone())
     }
 }
 
