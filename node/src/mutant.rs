@@ -84,6 +84,8 @@ pub(crate) enum DiskMutant {
     AllRulesValidated,
     /// The session token of a request is ignored.
     TokenIgnored,
+    /// A node keeps a store that it created after a disk loss, although a peer's configuration shows that it had another store.
+    ReplacedStoreKept,
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.
@@ -255,7 +257,7 @@ mod chosen {
 
     impl DiskMutant {
         /// All mutants, in declaration order.
-        const ALL: [DiskMutant; 36] = [
+        const ALL: [DiskMutant; 37] = [
             DiskMutant::SyncSkipped,
             DiskMutant::SyncSkippedAtTimes,
             DiskMutant::RepliedBeforeSync,
@@ -292,6 +294,7 @@ mod chosen {
             DiskMutant::StageDropped,
             DiskMutant::AllRulesValidated,
             DiskMutant::TokenIgnored,
+            DiskMutant::ReplacedStoreKept,
         ];
     }
 

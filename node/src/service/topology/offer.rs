@@ -19,6 +19,7 @@ use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Standing;
 
+use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::settings::{Names, Protections};
 
@@ -35,11 +36,13 @@ pub(crate) enum Offer {
 fn shows_replaced_store(
     names: &Names,
     me: NodeId,
-    standing: Standing,
+    standing: &Standing,
     configuration: &Arc<Configuration>,
 ) -> bool {
     // A node that does not vote yet is waiting for the peers in its file, which report the loss.
-    if standing != Standing::Voting {
+    if *standing != Standing::Voting
+        || DiskRules::of_process().broken(DiskMutant::ReplacedStoreKept)
+    {
         return false;
     }
     let Ok(theirs) = Names::configured(configuration, &Protections::new()) else {
@@ -75,14 +78,14 @@ impl Edge {
     /// Returns whether this node's store was replaced. The caller must then reject the link, so that the writes in this store stay here.
     pub(crate) fn offer(&self, configuration: &Bytes, conflicts: bool) -> bool {
         // Read the standing first, so that the check of the configuration cannot see an older status.
-        let standing = self.driver.status().standing;
+        let standing = self.driver.status().standing.clone();
         if !self.uses_topology_file() {
             return false;
         }
         let Ok(theirs) = Configuration::from_record(configuration).map(Arc::new) else {
             return false;
         };
-        let is_replaced = shows_replaced_store(&self.names(), self.node, standing, &theirs);
+        let is_replaced = shows_replaced_store(&self.names(), self.node, &standing, &theirs);
         let offer = if is_replaced {
             Offer::StoreReplaced(theirs)
         } else if conflicts && self.is_unused() {
@@ -107,5 +110,57 @@ impl Edge {
         };
         let due = offered.wait_for(is_due).await;
         due.ok().and_then(|it| it.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mutant::holds_unless;
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
+
+    const ME: NodeId = NodeId(0);
+
+    fn file() -> TopologySpec {
+        TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap()
+    }
+
+    /// A configuration in which every node has completed a rebalancing stage.
+    fn rebalanced(topology: &TopologySpec) -> Configuration {
+        let mut configuration = Configuration {
+            version: 3,
+            description: topology.to_text().unwrap().into(),
+            ..Configuration::of_files(Arc::clone(topology.names().unwrap().topology()))
+        };
+        configuration.moves.done = 2;
+        configuration
+    }
+
+    fn is_replaced(standing: &Standing, theirs: Configuration) -> bool {
+        shows_replaced_store(&file().names().unwrap(), ME, standing, &Arc::new(theirs))
+    }
+
+    #[test]
+    fn a_voter_without_a_configuration_has_lost_its_store_if_it_has_completed_a_stage() {
+        holds_unless(DiskMutant::ReplacedStoreKept, || {
+            is_replaced(&Standing::Voting, rebalanced(&file()))
+        });
+    }
+
+    #[test]
+    fn a_store_is_kept_without_proof_that_the_node_had_another_store() {
+        assert!(!is_replaced(&Standing::Lost, rebalanced(&file())));
+
+        let mut never_rebalanced = rebalanced(&file());
+        never_rebalanced.moves.done = 0;
+        assert!(!is_replaced(&Standing::Voting, never_rebalanced));
+
+        let mut missed_every_stage = rebalanced(&file());
+        missed_every_stage.moves.absences.missed.insert(ME, 0);
+        assert!(!is_replaced(&Standing::Voting, missed_every_stage));
+
+        let mut other_cluster = file();
+        other_cluster.topology.cluster_id.push('2');
+        assert!(!is_replaced(&Standing::Voting, rebalanced(&other_cluster)));
     }
 }
