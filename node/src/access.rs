@@ -57,6 +57,12 @@ use crate::settings::LiveNames;
 use crate::store::directory::replace_file;
 use crate::store::secret_file::SecretFile;
 
+/// The name of the copy of the rules in the data directory.
+pub(crate) const RULES_FILE: &str = "access";
+
+/// The name of the file in the data directory that holds the secrets of the access keys.
+pub(crate) const SECRETS_FILE: &str = "access-keys";
+
 /// The access rules of one node.
 pub(crate) struct Access {
     names: LiveNames,

@@ -24,6 +24,8 @@ use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::access::{RULES_FILE, SECRETS_FILE};
+use crate::defaults::LEVELS_FILE;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
 use crate::identity::Identity;
@@ -33,7 +35,7 @@ pub use crate::legacy::{names_at_start, startup_names};
 use crate::metrics::Metrics;
 use crate::service::Edge;
 use crate::settings::{Names, SettingsError, TopologySpec};
-use crate::store::directory::{make_durable, replace_file};
+use crate::store::directory::{make_durable, replace_file, sync_names};
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
 use crate::unstable::Settings;
@@ -159,7 +161,21 @@ pub(crate) fn abandon_store(
             return Ok(false);
         }
     }
+    // Remove the copies first. After a crash between the two steps, the next handshake repeats both.
+    remove_copies(dir)?;
     start_next_with(dir, configuration)
+}
+
+/// Removes the files that copy settings from the store. A node replaces such a copy only with a higher version, so the copy from a separate
+/// cluster could outrank the cluster's own settings.
+fn remove_copies(dir: &Path) -> io::Result<()> {
+    for name in [SECRETS_FILE, RULES_FILE, LEVELS_FILE] {
+        match fs::remove_file(dir.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+    }
+    sync_names(dir)
 }
 
 /// Makes the next startup use a new store and `configuration`. Returns `false` if the directory has no identity file.

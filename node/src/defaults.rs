@@ -22,6 +22,9 @@ use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
 use crate::settings::{Names, level_from, level_name};
 use crate::store::directory::replace_file;
 
+/// The name of the copy of the levels in the data directory.
+pub(crate) const LEVELS_FILE: &str = "default-levels";
+
 /// The version of the JSON encoding of `Chosen`. This build writes and reads only this version.
 const FORMAT: u32 = 1;
 

@@ -58,7 +58,7 @@ use self::rpc::{Health, Rpc};
 use crate::background::BackgroundThread;
 use crate::certs::Certs;
 use crate::configuration::{self, ConfigurationFollower};
-use crate::defaults::DefaultLevels;
+use crate::defaults::{DefaultLevels, LEVELS_FILE};
 use crate::driver::{
     self, Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, Stuck,
 };
@@ -660,7 +660,7 @@ impl ServiceParts<'_> {
     }
 
     fn edge(&self, handle: &DriverHandle, metrics: &Arc<Metrics>, traces: Traces) -> Arc<Edge> {
-        let kept = self.settings.data_dir.join("default-levels");
+        let kept = self.settings.data_dir.join(LEVELS_FILE);
         let defaults = DefaultLevels::open(self.names.get(), kept, || service::now(handle));
         let safeguards = Safeguards {
             certs: self.certs.cloned(),

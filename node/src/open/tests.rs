@@ -323,6 +323,35 @@ fn a_store_created_with_the_peers_configuration_has_a_new_incarnation() {
 }
 
 #[test]
+fn a_store_is_abandoned_with_its_copied_settings_unless_it_has_a_configuration() {
+    for is_applied in [false, true] {
+        let fixture = Fixture::new();
+        let node = fixture.open().unwrap();
+        let theirs = Configuration::of_files(Arc::clone(fixture.names.topology()));
+        if is_applied {
+            let own = Configuration {
+                version: 1,
+                description: Bytes::from_static(b"applied"),
+                ..theirs.clone()
+            };
+            let write = Write {
+                family: Family::Meta,
+                key: Bytes::from_static(layout::CONFIGURATION),
+                value: Some(own.to_record()),
+            };
+            node.store.apply(&[write]).unwrap();
+        }
+        let copies = ["access", "access-keys", "default-levels"].map(|it| fixture.path(it));
+        for copy in &copies {
+            fs::write(copy, b"{}").unwrap();
+        }
+        let abandoned = configuration::abandon_store(fixture.dir.path(), &*node.store, &theirs);
+        assert_eq!(abandoned.unwrap(), !is_applied);
+        assert_eq!(copies.map(|it| it.exists()), [is_applied; 3]);
+    }
+}
+
+#[test]
 fn a_damaged_renewal_file_is_rejected() {
     let fixture = Fixture::new();
     evicted(&fixture);

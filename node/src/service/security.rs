@@ -35,7 +35,7 @@ use hansa_proto::v1;
 use self::heard::PeerReports;
 use super::Edge;
 use crate::access::grant::{Need, Verb};
-use crate::access::{Access, Principal};
+use crate::access::{Access, Principal, RULES_FILE, SECRETS_FILE};
 use crate::audit::Audit;
 use crate::certs::Certs;
 use crate::dates::Dates;
@@ -85,10 +85,10 @@ impl SecurityState {
         safeguards: Safeguards,
     ) -> SecurityState {
         let audit = |_| Audit::new(dir, names.clone(), node, Arc::clone(metrics));
-        let secrets = SecretFile::new(dir.join("access-keys"), safeguards.keys.clone());
+        let secrets = SecretFile::new(dir.join(SECRETS_FILE), safeguards.keys.clone());
         SecurityState {
             audit: safeguards.certs.as_ref().map(audit),
-            access: Access::open(names.clone(), node, dir.join("access")).with_secrets(secrets),
+            access: Access::open(names.clone(), node, dir.join(RULES_FILE)).with_secrets(secrets),
             border: Border::live(names, node, Arc::clone(metrics)),
             safeguards,
             heard: PeerReports::default(),
