@@ -164,57 +164,52 @@ pub(crate) async fn run(
     }
 }
 
-/// Returns a node's status. A node that votes by a topology file that is older than another node's configuration counts as `asking`,
-/// because the nodes in that file may have formed a separate cluster.
-fn status_in_cluster(node: &str, answers: &[StatusReply]) -> Option<StatusReply> {
-    let mut status = answers.iter().find(|it| it.node == node)?.clone();
+/// Returns why a node does not count toward the cluster's quorums, or `None` if it counts.
+fn readmission_obstacle<'a>(node: &str, answers: &'a [StatusReply]) -> Option<&'a str> {
+    let Some(status) = answers.iter().find(|it| it.node == node) else {
+        return Some(
+            "none of the given endpoints responded as this node; pass its address with --endpoint",
+        );
+    };
+    // The nodes in an outdated topology file may have formed a separate cluster. They cannot know that until another node connects, so
+    // only a comparison with the other replies shows it.
     let is_newer = |it: &StatusReply| it.configuration_version > 0 && it.epoch > status.epoch;
-    if status.standing() == Standing::Voting
-        && status.configuration_version == 0
-        && answers.iter().any(is_newer)
-    {
-        status.set_standing(Standing::Asking);
-        "it still uses an outdated topology file; check that its peers can connect to it"
-            .clone_into(&mut status.awaiting);
+    let is_outdated = status.configuration_version == 0 && answers.iter().any(is_newer);
+    match status.standing() {
+        Standing::Voting if is_outdated => {
+            Some("it still uses an outdated topology file; check that its peers can connect to it")
+        }
+        Standing::Voting => None,
+        _ if status.awaiting.is_empty() => {
+            Some("it has not reached a majority of regions since it started")
+        }
+        _ => Some(status.awaiting.as_str()),
     }
-    Some(status)
 }
 
 /// Polls a node until it counts toward quorums again (the `voting` state) or the `--wait` time runs out, and prints its state.
 async fn readmit(output: Output, args: &ReadmitArgs) -> Result<Code, Failure> {
+    let node = &args.node;
     let query = || async {
         let answers = query_statuses(&args.reach).await.into_iter();
-        let answers: Vec<StatusReply> = answers.filter_map(|(_, answer)| answer.ok()).collect();
-        status_in_cluster(&args.node, &answers)
+        let answers = answers.filter_map(|(_, answer)| answer.ok());
+        answers.collect::<Vec<StatusReply>>()
     };
-    let votes = |status: &Option<StatusReply>| {
-        let status = status.as_ref();
-        status.is_some_and(|it| it.standing() == Standing::Voting)
-    };
-    let status = poll_until(args.wait, votes, query).await;
-    let (votes, code) = match votes(&status) {
-        true => (true, Code::Ok),
-        false => (false, Code::No),
-    };
-    let lost = status.iter().flat_map(|it| &it.lost_keyspaces);
+    let votes = |answers: &Vec<StatusReply>| readmission_obstacle(node, answers).is_none();
+    let answers = poll_until(args.wait, votes, query).await;
+    let status = answers.iter().find(|it| it.node == *node);
+    let lost = status.into_iter().flat_map(|it| &it.lost_keyspaces);
     let (keyspaces, messages): (Vec<String>, Vec<String>) = lost
         .map(|it| (it.keyspace.clone(), it.message.clone()))
         .unzip();
-    let why = match status {
-        Some(status) if !status.awaiting.is_empty() => status.awaiting,
-        Some(_) => "it has not reached a majority of regions since it started".to_owned(),
-        None => {
-            "none of the given endpoints responded as this node; pass its address with --endpoint"
-                .to_owned()
-        }
-    };
-    let node = &args.node;
-    let (mut json, state) = match votes {
-        true => (
+    let (code, mut json, state) = match readmission_obstacle(node, &answers) {
+        None => (
+            Code::Ok,
             json!({"node": node, "votes": true}),
             format!("{node} is voting"),
         ),
-        false => (
+        Some(why) => (
+            Code::No,
             json!({"node": node, "votes": false, "awaiting": why}),
             format!("{node} is not voting: {why}"),
         ),
@@ -310,14 +305,14 @@ mod tests {
             configuration_version,
             ..StatusReply::default()
         };
-        for (own, other, expected) in [
-            ((1, 0), (3, 9), Standing::Asking),
-            ((1, 0), (2, 0), Standing::Voting),
-            ((2, 5), (3, 9), Standing::Voting),
+        for (own, other, counts) in [
+            ((1, 0), (3, 9), false),
+            ((1, 0), (2, 0), true),
+            ((2, 5), (3, 9), true),
         ] {
             let answers = [reply("a1", own.0, own.1), reply("a2", other.0, other.1)];
-            let status = status_in_cluster("a1", &answers).unwrap();
-            assert_eq!(status.standing(), expected, "{own:?} {other:?}");
+            let obstacle = readmission_obstacle("a1", &answers);
+            assert_eq!(obstacle.is_none(), counts, "{own:?} {other:?}");
         }
     }
 }
