@@ -119,11 +119,11 @@ impl ConnectionOptions {
 
     /// Connects to a node's admin service.
     pub(crate) async fn admin(&self, url: &str) -> Result<Admin, Error> {
-        self.admin_builder().connect_admin(url).await
+        self.base_builder().connect_admin(url).await
     }
 
-    /// The credentials and the timeout for connections to admin services.
-    fn admin_builder(&self) -> Builder {
+    /// A builder with the credentials and the timeout, but without endpoints.
+    fn base_builder(&self) -> Builder {
         let timeout = self.patience.timeout;
         let builder = Client::builder().connect_timeout(timeout).deadline(timeout);
         let builder = self.credentials().into_iter().fold(builder, Builder::certs);
@@ -243,15 +243,8 @@ pub(crate) fn unanswered(url: &str, error: &Error) -> Json {
 
 /// A client builder that is configured with these connection options.
 pub(crate) fn builder(reach: &ConnectionOptions) -> Builder {
-    let time = reach.patience.timeout;
-    let builder = Client::builder()
-        .deadline(time)
-        .connect_timeout(time.min(Duration::from_secs(2)));
-    let builder = match reach.credentials() {
-        Some(certs) => builder.certs(certs),
-        None => builder,
-    };
-    let builder = reach.token.iter().fold(builder, Builder::token);
+    let connect_timeout = reach.patience.timeout.min(Duration::from_secs(2));
+    let builder = reach.base_builder().connect_timeout(connect_timeout);
     let endpoints = reach.endpoints.iter().map(|text| reach.endpoint(text));
     endpoints.fold(builder, |builder, endpoint| match endpoint {
         (Some(region), url) => builder.endpoint(region, url),

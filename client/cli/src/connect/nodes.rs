@@ -66,7 +66,7 @@ impl ReachableNodes {
                 "no endpoint was given; specify one with --endpoint",
             ));
         }
-        let mut found = reach.admin_builder().find_nodes(&urls, &[], None).await?;
+        let mut found = reach.base_builder().find_nodes(&urls, &[], None).await?;
         if let Some(other) = found.foreign.first() {
             return Err(Failure::local(format!(
                 "the endpoints belong to different clusters, `{}` and `{}`; specify the \
