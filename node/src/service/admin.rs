@@ -44,7 +44,7 @@ use tokio::sync::{Mutex, Semaphore};
 use self::check::PeerReports;
 pub(crate) use self::check::ReportParts;
 pub(super) use self::check::UNREACHABLE;
-use self::healing::HealingTurn;
+use self::healing::HealingWait;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
@@ -68,7 +68,7 @@ pub(super) struct AdminState {
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
     reports: PeerReports,
-    healing: HealingTurn,
+    healing: HealingWait,
     /// Set if the node has a maintenance thread.
     compactions: OnceLock<Arc<Compactions>>,
 }
@@ -81,7 +81,7 @@ impl AdminState {
             backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
             reports: PeerReports::default(),
-            healing: HealingTurn::default(),
+            healing: HealingWait::default(),
             compactions: OnceLock::new(),
         }
     }

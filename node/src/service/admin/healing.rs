@@ -29,7 +29,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 
 /// The state of this node's wait for its turn to heal.
 #[derive(Default)]
-pub(super) struct HealingTurn(Mutex<LastAttempt>);
+pub(super) struct HealingWait(Mutex<LastAttempt>);
 
 #[derive(Default)]
 struct LastAttempt {
@@ -38,7 +38,7 @@ struct LastAttempt {
     awaited: Vec<String>,
 }
 
-impl HealingTurn {
+impl HealingWait {
     pub(super) fn awaited(&self) -> Vec<String> {
         lock(&self.0).awaited.clone()
     }
