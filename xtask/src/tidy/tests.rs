@@ -475,10 +475,16 @@ fn unstable_may_export_transactions_but_not_use_them() {
     let transaction = ("consistency/src/transaction.rs", "");
     let export = "pub mod transaction { pub use crate::transaction::*; }";
     assert_eq!(found(&[(unstable, export), transaction]), [""; 0]);
-    assert_eq!(
-        found(&[(unstable, "use crate::transaction::*;"), transaction]),
-        [format!("{unstable}:1: module-arrows")]
-    );
+    for dependency in [
+        "use crate::transaction::*;",
+        "pub use crate::transaction::*;",
+        "pub mod transaction { pub use crate::transaction::*; fn run() {} }",
+    ] {
+        assert_eq!(
+            found(&[(unstable, dependency), transaction]),
+            [format!("{unstable}:1: module-arrows")]
+        );
+    }
 }
 
 #[test]
