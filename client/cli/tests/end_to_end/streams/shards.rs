@@ -4,13 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::{StreamExt as _, stream};
 use hansa_client::{Bytes, ChangeKind, Changes, Client, ConsumerSpec, Start};
+use hansa_test_support::until;
 
 use super::changes::{keep, page};
 use super::consumers::take;
-use crate::nodes::{Cluster, Shape, topology};
+use crate::nodes::{Cluster, PATIENCE, Shape, topology};
 
 const KEYS: usize = 3000;
+
+/// The most puts in flight. The clients and all nodes share one runtime, so thousands of puts would delay its pings and heartbeats until
+/// connections count as dead. A put that was forwarded over such a connection has an unknown outcome.
+const PUTS_IN_FLIGHT: usize = 32;
 
 /// One region of five nodes, with three replicas of each of 16 shards.
 fn cluster() -> Cluster {
@@ -43,10 +49,30 @@ fn client(cluster: &Cluster, node: usize) -> Client {
 
 fn put(cluster: &Cluster, client: &Client, keys: std::ops::Range<usize>) {
     let put = |it: usize| client.put("orders", it.to_string(), vec![b'x'; 600]);
-    let puts = keys.map(|it| cluster.runtime.spawn(put(it).into_future()));
-    for put in puts.collect::<Vec<_>>() {
-        cluster.runtime.block_on(put).unwrap().unwrap();
-    }
+    let puts = stream::iter(keys).for_each_concurrent(PUTS_IN_FLIGHT, |it| {
+        let put = put(it).into_future();
+        async move {
+            put.await.unwrap();
+        }
+    });
+    cluster.runtime.block_on(puts);
+}
+
+/// Stops the last node, and waits until node 0 has noticed. Until then, node 0 may forward a put to it, whose outcome would be unknown.
+fn stop_last_node(cluster: &mut Cluster) {
+    cluster.stop(4..);
+    let url = format!("http://{}", cluster.endpoints[0]);
+    let builder = Client::builder()
+        .deadline(PATIENCE)
+        .connect_timeout(PATIENCE);
+    cluster.runtime.block_on(async {
+        let admin = builder.connect_admin(&url).await.unwrap();
+        until("node-0 to notice that node-4 has stopped", async || {
+            let peers = admin.status().await.unwrap().peers;
+            peers.iter().any(|it| it.node == "node-4" && !it.reachable)
+        })
+        .await;
+    });
 }
 
 /// Reads the stream until it has delivered at least `count` changes, and returns their keys.
@@ -81,7 +107,7 @@ fn any_node_streams_each_change_of_all_shards_once_even_if_a_peer_stops() {
     let (mut watch, mut copy) = (clients[1].watch("orders"), BTreeMap::new());
     assert!(keep(&mut copy, page(&cluster, &mut watch)), "more rows");
     let mut keys = told(&cluster, &mut live, KEYS);
-    cluster.stop(4..);
+    stop_last_node(&mut cluster);
     put(&cluster, &clients[0], KEYS..KEYS + 100);
     keys.extend(told(&cluster, &mut live, 100));
     assert_eq!(
