@@ -563,11 +563,13 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         && succeeds(&mut command)?)
 }
 
-/// Runs all paths of the recovery test, with the binary that the `sink` gate built.
+/// Runs all paths of the recovery test, with the binary that the `sink` gate built. Like [`bad_day`], it needs optimized nodes.
 fn recovery(root: &Path, _: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(["recovery", "--out", "target/jepsen-recovery", "--replace"]);
-    succeeds(command.arg("--sink-bin").arg(binary(root, "hansa-sink")))
+    command.arg("--bin").arg(target(root).join("release/hansa"));
+    command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
+    Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?)
 }
 
 /// Upgrades the bad-day cluster from the previous release, with optimized nodes and the binary that the `sink` gate built.
