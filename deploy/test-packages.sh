@@ -237,12 +237,17 @@ RUST
 
 run_programs() {
     step="a program with hansa-client"
-    local name said file members='"git"'
+    local name said file version members='"git"'
+    read -r _ version _ < <("$binary" --version)
     block 1 | sed "s,path = \"../hansa/client\",git = \"file://$checkout\"," | program git
-    [[ $all = no ]] || members+=', "hansa-0.4.0"'
+    [[ $all = no ]] || members+=", \"hansa-$version\""
     {
         block 2
-        for name in backup consistency linkproxy node; do printf 'hansa-%s = { path = "hansa-%s-0.4.0" }\n' "$name" "$name"; done
+        # The guide patches only the crates of the SDK.
+        for file in "$work"/packages/hansa-*-"$version".crate; do
+            name=$(basename "$file" "-$version.crate")
+            [[ $(block 2) = *"$name = { path"* ]] || printf '%s = { path = "%s-%s" }\n' "$name" "$name" "$version"
+        done
         printf '\n[workspace]\nmembers = [%s]\n' "$members"
     } | program crates
     mv "$work/git" "$work/crates/"
