@@ -4,7 +4,7 @@ mod calls;
 mod fixture;
 mod recovery;
 
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use hansa_proto::v1;
 use hansa_proto::v1::Level;
@@ -69,10 +69,12 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
     .await;
     for (keyspace, prefix) in DOWNLOADS.into_iter().chain([("things", "shop/")]) {
         shop.settled().await;
-        becomes(true, async || {
-            site.rows(keyspace, prefix).await == hub.rows(keyspace, prefix).await
-        })
-        .await;
+        let difference = async || {
+            let copy = site.rows(keyspace, prefix).await;
+            let original = hub.rows(keyspace, prefix).await;
+            (copy != original).then_some((copy, original))
+        };
+        becomes(None, difference).await;
     }
     assert_eq!(site.rows("things", "").await.len(), 4);
     let atomic = hub.history("shop/").await;
@@ -115,7 +117,13 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
         }),
         ..v1::GetRequest::default()
     };
-    becomes(true, async || site.kv.get(bounded(1000)).await.is_ok()).await;
+    // The bound requires a download that begins after this moment, however long a download takes on this machine.
+    let began = Instant::now();
+    let rejection = async || {
+        let read = site.kv.get(bounded(1 + began.elapsed().as_millis() as u32));
+        read.await.err().map(|it| it.message().to_owned())
+    };
+    becomes(None, rejection).await;
     shop.hub.stop(0).await;
     let too_stale = async || {
         site.kv
