@@ -55,6 +55,12 @@ const LAYOUT: Layout = Layout {
     nodes_per_region: 2,
 };
 
+/// The access rules with which a run can read the nodes' metrics without credentials.
+const METRICS_RULES: &str = r#"
+roles.monitor = [{ may = ["metrics"] }]
+users.anonymous = { roles = ["monitor"] }
+"#;
+
 /// The directories of the cluster, of the backup and of the cluster into which it is restored, inside the output directory.
 const CLUSTER: &str = "cluster";
 const BACKUP: &str = "backup";

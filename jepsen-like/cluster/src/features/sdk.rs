@@ -27,16 +27,10 @@ use scenario::Scenario;
 /// The file that lists every call, fault and stall.
 const CALLS: &str = "calls.txt";
 
-/// The run reads the metrics without credentials.
-const ACCESS_RULES: &str = r#"
-roles.monitor = [{ may = ["metrics"] }]
-users.anonymous = { roles = ["monitor"] }
-"#;
-
 /// Runs all steps, as [`runner::run`] describes. Nothing else may use `client_runtime`, because the run counts its tasks.
 pub(crate) async fn run(options: &Options, client_runtime: &Handle) -> Result<bool> {
     let mut plan = Plan::new(options, plan::keyspaces());
-    plan.rules = ACCESS_RULES.to_owned();
+    plan.rules = super::METRICS_RULES.to_owned();
     let steps = plan::steps(options.seed, options.random_steps);
     let log = Arc::new(Log::new());
     let set_up = async |stage: &Stage| Scenario::set_up(stage, client_runtime, &log).await;

@@ -11,7 +11,7 @@ use super::{Selection, add_format_4_workloads, add_format_5_workloads, clear_fol
 use crate::cluster::Version;
 use crate::features::cli::retry;
 use crate::features::runner::{Op, Run, Stage, Step, stop_cluster};
-use crate::features::{Options, REGIONS};
+use crate::features::{METRICS_RULES, Options, REGIONS};
 
 /// The directory of the cluster, inside the output directory.
 const FOLDER: &str = "upgrade";
@@ -75,6 +75,7 @@ pub(crate) async fn run(
         ..options.clone()
     };
     let mut plan = plan(&options, LAYOUT, REPLICAS);
+    plan.rules += METRICS_RULES;
     plan.extras.earlier_program = Some(earlier);
     // Progress counts from the end of a step's restarts, so every wait is a recovery.
     plan.stall_max = plan.recovery_max;

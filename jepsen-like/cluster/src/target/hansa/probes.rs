@@ -79,10 +79,11 @@ async fn read(page: SocketAddr) -> std::io::Result<String> {
 }
 
 /// Sums a node's series that have this name and all these labels, each written like `direction="sent"`. Returns `None` if
-/// the node does not respond.
+/// the node does not respond, or rejects the request.
 pub(crate) async fn sum(page: SocketAddr, name: &str, labels: &[&str]) -> Option<f64> {
     let text = timeout(PAGE_WITHIN, read(page)).await.ok()?.ok()?;
-    Some(sum_of(&text, name, labels))
+    let is_served = text.starts_with("HTTP/1.1 200 ");
+    is_served.then(|| sum_of(&text, name, labels))
 }
 
 fn sum_of(page: &str, name: &str, labels: &[&str]) -> f64 {
