@@ -16,6 +16,7 @@
 //!   neighbor's write could have a timestamp between those of two puts.
 
 use crate::clock::Hlc;
+use crate::configuration::Placement;
 use crate::key::{Row, ShardId};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
 use crate::mutants::Mutant;
@@ -73,9 +74,8 @@ impl Replica {
     /// Whether another node of this region may write to the shard. During a move, the old and the new replica may both serve writes, because
     /// they learn of the last stage at different times.
     fn has_other_local_writer(&self, shard: ShardId) -> bool {
-        let writers = self.shards.get(&shard).map(|it| it.placement.writers());
-        let local = writers.and_then(|it| it.regions().get(&self.me.region));
-        local.is_some_and(|nodes| nodes.iter().any(|it| *it != self.me.node))
+        self.local_nodes(shard, Placement::writers)
+            .any(|it| it != self.me.node)
     }
 
     /// Computes the changes of a shared entry, and an answer that lists each row with its etag. Nothing is written yet.

@@ -235,9 +235,19 @@ impl Replica {
     }
 
     fn is_among(&self, shard: ShardId, role: fn(&Placement) -> &Voters) -> bool {
-        let (me, held) = (self.me.node, self.shards.get(&shard));
+        let me = self.me.node;
+        self.local_nodes(shard, role).any(|it| it == me) && !self.moves().gives_up(me)
+    }
+
+    /// The nodes of this region that have a role in a shard. There are none if this node does not hold the shard.
+    pub(crate) fn local_nodes(
+        &self,
+        shard: ShardId,
+        role: fn(&Placement) -> &Voters,
+    ) -> impl Iterator<Item = NodeId> {
+        let held = self.shards.get(&shard);
         let in_region = held.and_then(|it| role(&it.placement).regions().get(&self.me.region));
-        in_region.is_some_and(|nodes| nodes.contains(&me)) && !self.moves().gives_up(me)
+        in_region.into_iter().flatten().copied()
     }
 
     /// Whether this node is a new replica of a shard, and may still lack any of its data.
