@@ -306,11 +306,15 @@ async fn pull_until_done(
 }
 
 fn failure(error: Error) -> Failure {
-    let (endpoint, attempts) = (error.endpoint(), error.attempts());
+    let attempts = error.attempts();
+    let message = match error.endpoint() {
+        "" => format!("{error} ({attempts} attempts)"),
+        endpoint => format!("{error} (endpoint `{endpoint}`, {attempts} attempts)"),
+    };
     Failure {
         reason: error.reason().to_owned(),
         may_be_applied: error.applied() == Applied::Maybe,
-        message: format!("{error} (endpoint `{endpoint}`, {attempts} attempts)"),
+        message,
     }
 }
 

@@ -17,8 +17,8 @@ use crate::cluster::site::Site;
 use crate::cluster::{Cluster, Extras, Spec};
 use crate::features::cli::{Cli, retry};
 use crate::features::clients::scan;
-use crate::features::keyspace_text;
 use crate::features::runner::permanent_nodes;
+use crate::features::{METRICS_RULES, keyspace_text};
 use crate::target::Target as _;
 use crate::target::hansa::HansaTarget;
 
@@ -31,15 +31,13 @@ pub(super) const ORDERS: &str = "orders";
 /// The counters that all sites and the hub change.
 pub(super) const STOCK: &str = "stock";
 
-/// The role of all sites, which share the rows under [`checks::SHARED`]. The run reads the metrics without credentials.
+/// The role of all sites, which share the rows under [`checks::SHARED`].
 const ROLE: &str = r#"roles.shop = [
   { may = ["download"], keyspace = "catalog", prefix = "all/" },
   { may = ["download"], keyspace = "catalog", prefix = "{user}/" },
   { may = ["upload"], keyspace = "orders", prefix = "{user}/" },
   { may = ["download", "upload"], keyspace = "stock", prefix = "all/" },
 ]
-roles.monitor = [{ may = ["metrics"] }]
-users.anonymous = { roles = ["monitor"] }
 "#;
 
 /// The length of the hub's change history.
@@ -161,7 +159,7 @@ fn site_names(count: usize) -> impl Iterator<Item = String> {
 /// Returns the access rules of a hub with `count` sites.
 pub(super) fn rules(count: usize) -> String {
     let users = site_names(count).map(|it| format!("users.{it} = {{ roles = [\"shop\"] }}\n"));
-    format!("{ROLE}{}", String::from_iter(users))
+    format!("{ROLE}{METRICS_RULES}{}", String::from_iter(users))
 }
 
 /// Starts the sites of a hub that has the [`rules`], and waits until they are online. Also returns the ID of each site's token.

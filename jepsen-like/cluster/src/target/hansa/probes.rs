@@ -37,7 +37,7 @@ impl Probes {
         }
     }
 
-    /// Scrapes a node's counters. Keeps the old values if the node does not respond.
+    /// Scrapes a node's counters. Keeps the old values if the node does not respond, or rejects the request.
     pub(super) async fn look(&mut self, node: NodeIndex, process: u32, page: SocketAddr) {
         if let Ok(Ok(text)) = timeout(PAGE_WITHIN, read(page)).await {
             self.counted(node, process, notes(&text));
@@ -75,6 +75,9 @@ async fn read(page: SocketAddr) -> std::io::Result<String> {
     let mut answer = String::new();
     let mut bounded = stream.take(PAGE_BYTES_MAX);
     bounded.read_to_string(&mut answer).await?;
+    if !answer.starts_with("HTTP/1.1 200 ") {
+        return Err(std::io::Error::other("the node did not serve its metrics"));
+    }
     Ok(answer)
 }
 
@@ -82,8 +85,7 @@ async fn read(page: SocketAddr) -> std::io::Result<String> {
 /// the node does not respond, or rejects the request.
 pub(crate) async fn sum(page: SocketAddr, name: &str, labels: &[&str]) -> Option<f64> {
     let text = timeout(PAGE_WITHIN, read(page)).await.ok()?.ok()?;
-    let is_served = text.starts_with("HTTP/1.1 200 ");
-    is_served.then(|| sum_of(&text, name, labels))
+    Some(sum_of(&text, name, labels))
 }
 
 fn sum_of(page: &str, name: &str, labels: &[&str]) -> f64 {
