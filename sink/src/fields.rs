@@ -2,9 +2,11 @@
 //!
 //! The nodes limit each change to the sink's `fields` and to the grants of its user, and report the result as a *projection*.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use anyhow::{bail, ensure};
+
+use crate::lock::lock;
 
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
@@ -50,7 +52,7 @@ impl Fields {
     /// Returns a warning if the projection lacks requested fields. Each field is reported once.
     pub(crate) fn warning(&self, projection: Option<&[String]>) -> Option<String> {
         let (requested, projection) = (self.requested.as_ref()?, projection?);
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = lock(&self.reported);
         let mut missing = requested.clone();
         missing.retain(|it| !projection.contains(it) && !reported.contains(it));
         if missing.is_empty() {

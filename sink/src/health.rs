@@ -5,10 +5,11 @@ mod server;
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Display;
 use std::panic::Location;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::backoff::Backoff;
+use crate::lock::lock;
 pub(crate) use server::listen;
 
 /// The shortest time between two log messages of the same kind. An outage of hours must not fill the log.
@@ -154,7 +155,7 @@ impl Health {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     pub(crate) fn state(&self) -> State {

@@ -67,6 +67,7 @@ mod import;
 mod kafka;
 #[cfg(feature = "delta")]
 mod lake;
+mod lock;
 mod member;
 mod nodes;
 mod pseudonym;

@@ -24,7 +24,7 @@ mod suspects;
 use std::cmp::max_by_key;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
@@ -42,6 +42,7 @@ use uuid::Uuid;
 use crate::clock::milliseconds;
 use crate::event::{self, Payload};
 use crate::follow::{Restore, Source};
+use crate::lock::lock;
 use crate::member::{Contact, DeliveryOutcome, Destination, Position, Verdict};
 use answer::WebhookResponse;
 pub(crate) use filter::Filter;
@@ -189,7 +190,7 @@ fn severity(contact: &Contact) -> (u8, Option<Duration>) {
 
 impl Webhook {
     fn suspects(&self) -> MutexGuard<'_, Suspects> {
-        self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.suspects)
     }
 
     /// Sends the changes in one request, unless there are none.

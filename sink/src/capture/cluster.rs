@@ -4,7 +4,7 @@ mod keys;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
@@ -25,6 +25,7 @@ use crate::archive::calendar::Reading;
 use crate::archive::catalog::{Incarnations, Reach};
 use crate::archive::indexes::SavedIndexes;
 use crate::connect::ConnectionOptions;
+use crate::lock::lock;
 use crate::nodes::{Node, Nodes, reached_regions};
 
 /// The timeout for a page of changes. It exceeds the node's own deadline, so that the node can report why it is late.
@@ -153,10 +154,7 @@ impl LiveCluster {
     }
 
     fn nodes(&self) -> Option<Arc<Nodes>> {
-        self.nodes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.nodes).clone()
     }
 
     fn within(&self, keyspace: &str) -> Vec<Node> {
@@ -242,7 +240,7 @@ impl Cluster for LiveCluster {
             },
             near: nodes.near.clone(),
         };
-        *self.nodes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(nodes));
+        *lock(&self.nodes) = Some(Arc::new(nodes));
         Ok(survey)
     }
 
@@ -329,7 +327,7 @@ impl Cluster for LiveCluster {
             };
             break;
         }
-        let mut last = self.indexes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.indexes);
         *last = listed.or(last.take());
         last.clone().unwrap_or_else(SavedIndexes::unknown)
     }

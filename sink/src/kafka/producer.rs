@@ -10,7 +10,7 @@
 //! The messages of a failed send are not acknowledged to the node, which delivers their changes again in order.
 
 use std::collections::HashMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use rdkafka::producer::{FutureProducer, Producer as _};
 use tokio::task::block_in_place;
@@ -18,6 +18,7 @@ use tokio::task::block_in_place;
 use super::log::Log;
 use super::reader::REQUEST_TIMEOUT;
 use super::{Kafka, Topic, settings};
+use crate::lock::lock;
 
 /// The evidence that the producer has stalled.
 #[derive(Default)]
@@ -66,7 +67,7 @@ fn leaders_answer(producer: &FutureProducer<Log>, topic: &Topic) -> bool {
 
 impl Kafka {
     pub(super) fn stall(&self) -> MutexGuard<'_, Stall> {
-        self.stall.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.stall)
     }
 
     pub(super) fn needs_producer_check(&self) -> bool {

@@ -17,7 +17,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use anyhow::{Context as _, bail};
 use hansa_client::{Change, Start};
@@ -31,6 +31,7 @@ use super::reader::Reader;
 use crate::event;
 use crate::follow::Restore;
 use crate::health::Dependency;
+use crate::lock::lock;
 use crate::member::{Contact, Position, Verdict};
 
 /// The number of tombstones that are sent at once.
@@ -138,7 +139,7 @@ fn header<'a>(message: &'a BorrowedMessage<'_>, name: &str) -> Option<&'a str> {
 
 impl Kafka {
     fn prepared(&self) -> MutexGuard<'_, Option<Prepared>> {
-        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.prepared)
     }
 
     pub(super) fn needs_pruning_check(&self, position: Position) -> bool {

@@ -1,6 +1,6 @@
 //! Lists the data files of a table, and makes the commits that remove some of them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use delta_kernel::committer::FileSystemCommitter;
@@ -12,6 +12,7 @@ use percent_encoding::percent_decode_str;
 use super::columns::DAY_MS;
 use super::table::{ENGINE_INFO, Table};
 use crate::clock::milliseconds;
+use crate::lock::lock;
 
 /// How often maintenance tries one commit before it leaves the work to the next pass.
 const COMMIT_ATTEMPTS: usize = 20;
@@ -112,7 +113,7 @@ impl Table {
         mut prepare: impl FnMut(&SnapshotRef) -> anyhow::Result<Option<Transaction>>,
     ) -> anyhow::Result<bool> {
         for _ in 0..COMMIT_ATTEMPTS {
-            let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+            let _turn = lock(&self.turn);
             let Some(transaction) = prepare(&self.existing_snapshot()?)? else {
                 return Ok(false);
             };

@@ -9,7 +9,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::num::NonZero;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, ensure};
@@ -39,6 +39,7 @@ use super::mark::{self, Mark};
 use super::upload::{Uploader, parquet_writer};
 use super::{location, protocol};
 use crate::clock::milliseconds;
+use crate::lock::lock;
 
 /// The `engineInfo` of the sink's commits.
 pub(super) const ENGINE_INFO: &str = concat!("hansa-sink/", env!("CARGO_PKG_VERSION"));
@@ -121,7 +122,7 @@ impl Table {
         next: &Mark,
         days: &[Day],
     ) -> anyhow::Result<Option<SnapshotRef>> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = lock(&self.turn);
         // The version that this call last tried to create, and whether that was the commit of `next`.
         let (mut attempted, mut has_tried_next) = (None::<Version>, false);
         loop {

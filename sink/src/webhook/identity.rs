@@ -7,7 +7,7 @@
 //! The ID is a hash of the events' IDs and a *salt*. The salt changes whenever the receiver may have accepted a request whose
 //! events are sent again.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use uuid::Uuid;
 
@@ -15,6 +15,7 @@ use super::Mode;
 use super::answer::WebhookResponse;
 use crate::event;
 use crate::follow::Source;
+use crate::lock::lock;
 
 pub(super) struct RequestIds {
     /// Distinguishes the requests of sinks that send the same events to one receiver.
@@ -47,11 +48,7 @@ impl RequestIds {
 
     /// Returns the ID of a request that contains these events.
     pub(super) fn of(&self, events: &[Uuid]) -> String {
-        let salt = self
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .salt;
+        let salt = lock(&self.state).salt;
         let parts = events.iter().chain([&self.scope, &salt]);
         let id = event::hash(parts.map(|it| &it.as_bytes()[..]));
         format!("msg_{}", id.simple())
@@ -59,7 +56,7 @@ impl RequestIds {
 
     /// Must be called with each response before its failed events are retried.
     pub(super) fn record(&self, response: &WebhookResponse) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         let is_partial = match response {
             WebhookResponse::Accepted { failed, .. } => !failed.is_empty(),
             WebhookResponse::Unreadable { .. } => true,
