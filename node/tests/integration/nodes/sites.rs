@@ -117,13 +117,17 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
         }),
         ..v1::GetRequest::default()
     };
-    // The bound requires a download that begins after this moment, however long a download takes on this machine.
-    let began = Instant::now();
-    let rejection = async || {
-        let read = site.kv.get(bounded(1 + began.elapsed().as_millis() as u32));
-        read.await.err().map(|it| it.message().to_owned())
+    // Each bound requires a download that begins after the previous success, however long a download takes on this machine. An idle
+    // download lasts 20 s, so the site reaches the count only if the reads make it refresh its copy.
+    let (mut succeeded_at, mut refreshes) = (Instant::now(), 0);
+    let count_refreshes = async || {
+        let bound = 1 + succeeded_at.elapsed().as_millis() as u32;
+        if site.kv.get(bounded(bound)).await.is_ok() {
+            (succeeded_at, refreshes) = (Instant::now(), refreshes + 1);
+        }
+        refreshes
     };
-    becomes(None, rejection).await;
+    becomes(3, count_refreshes).await;
     shop.hub.stop(0).await;
     let too_stale = async || {
         site.kv
