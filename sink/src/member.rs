@@ -22,6 +22,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::connect::ConnectionOptions;
+use crate::event;
 use crate::follow::{PAUSE, Restore, Restores, Source, is_restored, may_pass};
 use crate::health::Dependency;
 use gate::Gate;
@@ -308,18 +309,25 @@ impl<D: Destination> Member<D> {
             .filter(|it| **it == Verdict::Delivered);
         health.delivered(delivered.count());
         let (mut done, mut failed, mut postponed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut first_failure = None;
         for (delivery, verdict) in deliveries.into_iter().zip(outcome.verdicts) {
             match verdict {
                 Verdict::Delivered | Verdict::Filtered => done.push(delivery.handle),
-                Verdict::Failed { why, retry_after } => failed.push(Failed {
-                    handle: delivery.handle,
-                    after: retry_after,
-                    why,
-                }),
+                Verdict::Failed { why, retry_after } => {
+                    first_failure.get_or_insert_with(|| {
+                        let key = event::text(&delivery.change.key.partition);
+                        format!("{why} (key `{key}`)")
+                    });
+                    failed.push(Failed {
+                        handle: delivery.handle,
+                        after: retry_after,
+                        why,
+                    });
+                }
                 Verdict::Postponed => postponed.push(delivery),
             }
         }
-        if let Some(Failed { why, .. }) = failed.first() {
+        if let Some(why) = first_failure {
             health.failed(failed.len());
             health.warn(&format!(
                 "delivery failed for {} change(s): {why}",

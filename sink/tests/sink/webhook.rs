@@ -297,6 +297,7 @@ async fn sinks_batch_keys_and_wait_out_outages_while_another_sink_fails() {
         },
     )
     .await;
+    world.says("(key `crashing/1`)").await;
 
     for (name, count) in [
         ("hot", 40),
