@@ -169,16 +169,19 @@ def test_messages_larger_than_the_flow_control_windows(fakes, connect, backgroun
         assert all(it.result().etag == value for it in calls)
 
 
-def test_reply_arrives_after_the_server_has_announced_its_shutdown(fakes, connect, background):
+def test_stream_finishes_its_calls_but_takes_no_new_ones_after_goaway(fakes, connect, background):
     node = fakes.add("eu-1")
     client = connect()
     call = background(client.clear, "k", "a")
     request = fakes.next()
     node.server.stop(PATIENCE)
     (pipe,) = client._inner._core.router().shared.pipes
-    eventually(lambda: pipe.connection._is_going_away, "the GOAWAY frame")
+    eventually(lambda: pipe.connection.is_going_away, "the GOAWAY frame")
+    with pytest.raises(hansa.UnreachableError):
+        client.put("k", "b", "v", timeout=0.5)
     request.reply(deleted=2)
     assert call.result().deleted == 2
+    eventually(lambda: not pipe.is_open, "the end of the old stream")
 
 
 def test_host_name_is_resolved(fakes):

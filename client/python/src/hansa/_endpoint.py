@@ -111,11 +111,12 @@ class Endpoint:
         return not self.down and not self.silent
 
     async def pipe(self) -> Pipe:
-        """Returns the endpoint's stream, and connects first if there is none."""
+        """Returns the endpoint's stream, and connects first if there is none that takes new calls."""
         if self._shared.closed.is_set():
             raise closed()
-        if self._pipe and self._pipe.is_open and not self._shared.clock_is_old:
-            return self._pipe
+        pipe = self._pipe
+        if pipe and pipe.is_open and not pipe.connection.is_going_away and not self._shared.clock_is_old:
+            return pipe
         try:
             return await join(self.connect())
         except HansaError as error:

@@ -96,6 +96,8 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.closed: asyncio.Future[None] = self._loop.create_future()
         """Done once the socket is closed."""
+        self.is_going_away = False
+        """The server or a proxy has sent GOAWAY: open calls continue, but new calls need another connection."""
         self._address = address
         self._tcp = tcp
         self._h2 = H2Connection(H2Configuration(client_side=True, header_encoding="latin-1"))
@@ -103,7 +105,7 @@ class Connection(asyncio.Protocol):
         self._tickets = itertools.count()
         self._frames = bytearray()
         self._end: Status | None = None
-        self._is_going_away = self._is_paused = self._will_flush = self._has_pinged = False
+        self._is_paused = self._will_flush = self._has_pinged = False
         self._heard_at = self._loop.time()
         self._keepalive = SilenceTimer(self._check_alive)
 
@@ -121,7 +123,7 @@ class Connection(asyncio.Protocol):
 
     def start(self, path: str, metadata: Metadata, stream: Stream) -> None:
         """Starts a call, or raises UnreachableError."""
-        if self._end or self._is_going_away:
+        if self._end or self.is_going_away:
             raise unreachable(self._end.message if self._end else "the server is closing the connection")
         headers = [
             (":method", "POST"),
@@ -224,7 +226,7 @@ class Connection(asyncio.Protocol):
         self._flush_soon()
 
     def _go_away(self, last_stream_id: int) -> None:
-        self._is_going_away = True
+        self.is_going_away = True
         for stream in [it for it in self._streams.values() if it.id > last_stream_id]:
             self._finish(stream, Status(Code.UNAVAILABLE, "the server is closing the connection"))
 
