@@ -490,7 +490,7 @@ fn documented_commands(root: &Path, _: Scope) -> anyhow::Result<bool> {
 
 /// Runs the acceptance test of edge sites. The release check runs it in full, without and with rebalancing.
 fn sites(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let run = |options: &[&str]| succeeds(harness(root).args(SITES).args(options));
+    let run = |options: &[&str]| run_on_nodes(root, scope, harness(root).args(SITES).args(options));
     match scope {
         Scope::Commit(_) => run(&["--sites", "4", "--rebalance"]),
         // A second run would replace the logs of a failed first run.
@@ -506,7 +506,7 @@ fn transactions(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     if scope == Scope::Full {
         command.args(["--random-steps", "40"]);
     }
-    succeeds(&mut command)
+    run_on_nodes(root, scope, &mut command)
 }
 
 fn indexes(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -515,7 +515,7 @@ fn indexes(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     if scope == Scope::Full {
         command.args(["--random-steps", "20"]);
     }
-    succeeds(&mut command)
+    run_on_nodes(root, scope, &mut command)
 }
 
 fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -524,16 +524,15 @@ fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     if scope == Scope::Full {
         command.args(["--random-steps", "20"]);
     }
-    succeeds(&mut command)
+    run_on_nodes(root, scope, &mut command)
 }
 
-/// Runs a sample of the bad-day test. The whole test saturates a small machine unless the nodes are optimized.
+/// Runs the bad-day test, or a sample of it.
 fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(["bad-day", "--out", "target/jepsen-bad-day", "--replace"]);
     let Scope::Commit(rotation) = scope else {
-        command.arg("--bin").arg(target(root).join("release/hansa"));
-        return Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?);
+        return run_on_nodes(root, scope, &mut command);
     };
     command.args([
         "--replicas",
@@ -563,34 +562,43 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         && succeeds(&mut command)?)
 }
 
-/// Runs all paths of the recovery test, with the binary that the `sink` gate built. Like [`bad_day`], it needs optimized nodes.
-fn recovery(root: &Path, _: Scope) -> anyhow::Result<bool> {
+/// Runs all paths of the recovery test, with the binary that the `sink` gate built.
+fn recovery(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(["recovery", "--out", "target/jepsen-recovery", "--replace"]);
-    command.arg("--bin").arg(target(root).join("release/hansa"));
     command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
-    Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?)
+    run_on_nodes(root, scope, &mut command)
 }
 
-/// Upgrades the bad-day cluster from the previous release, with optimized nodes and the binary that the `sink` gate built.
-fn upgrade(root: &Path, _: Scope) -> anyhow::Result<bool> {
+/// Upgrades the bad-day cluster from the previous release, with the binary that the `sink` gate built.
+fn upgrade(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command.args(["bad-day", "--out", "target/jepsen-upgrade", "--replace"]);
     command
         .arg("--upgrade-from")
         .arg(earlier_release::build(root)?);
-    command.arg("--bin").arg(target(root).join("release/hansa"));
     command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
-    Ok(build_optimized(root, "hansa")? && succeeds(&mut command)?)
+    run_on_nodes(root, scope, &mut command)
 }
 
 /// Checks the bank of a transaction run at 100 restored times, with the binary that the `sink` gate built.
-fn restores(root: &Path, _: Scope) -> anyhow::Result<bool> {
+fn restores(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let mut command = harness(root);
     command
         .args(TRANSACTIONS)
         .args(["--out", "target/jepsen-restores"]);
-    succeeds(command.arg("--sink-bin").arg(binary(root, "hansa-sink")))
+    command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
+    run_on_nodes(root, scope, &mut command)
+}
+
+/// Runs a harness command that starts nodes. The release check gives it optimized nodes, because unoptimized ones saturate a small
+/// machine and complete few operations. CI's samples use the test build, which has assertions enabled.
+fn run_on_nodes(root: &Path, scope: Scope, command: &mut Command) -> anyhow::Result<bool> {
+    if scope != Scope::Full {
+        return succeeds(command);
+    }
+    command.arg("--bin").arg(target(root).join("release/hansa"));
+    Ok(build_optimized(root, "hansa")? && succeeds(command)?)
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
