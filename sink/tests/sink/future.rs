@@ -32,6 +32,8 @@ async fn backups_from_the_future_restore_and_lose_to_later_writes() {
         ("LD_PRELOAD", library.as_str()),
         ("FAKETIME", "+365d"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        // Without this, the allocator's background threads spin in their timed waits.
+        ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
     ];
     let (old, new) = tokio::join!(Node::start_as("old", &clock), Node::start(&[]));
     let folder = old.folder.path();
