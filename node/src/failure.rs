@@ -6,6 +6,7 @@
 //!
 //! Errors come either from the request handlers or from the *core*, the replication state machine, which the *driver* thread runs.
 
+mod issued_ahead;
 mod kind;
 
 use std::collections::HashMap;
@@ -526,6 +527,7 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
+        let refusal = issued_ahead::as_temporary(refusal);
         let (code, retry_after) = code_and_delay(refusal.reason);
         let is_lost = refusal.reason == Reason::KeyspaceLost;
         let failure = Failure {

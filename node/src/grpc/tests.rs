@@ -6,6 +6,7 @@ mod backups;
 mod batch_write;
 mod changes;
 mod clear;
+mod clocks;
 mod conflicts;
 mod defaults;
 mod faces;

@@ -60,6 +60,18 @@ impl Edge {
         })
     }
 
+    /// Tells a client to correct its request ID, if the failure is caused by a clock value that is far ahead of this node's.
+    pub(super) fn blame_request_id(
+        &self,
+        failure: Failure,
+        options: Option<&v1::RequestOptions>,
+    ) -> Failure {
+        match options.and_then(|it| it.request_id.as_ref()) {
+            Some(id) => failure.blame_client_if_ahead(Hlc(id.issued_hlc), self.hlc()),
+            None => failure,
+        }
+    }
+
     /// Validates the request ID of a unary or HTTP call. If the ID has no attempt number, assigns it to the node that issued it.
     pub(super) fn assign_first_node(
         &self,

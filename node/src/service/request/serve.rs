@@ -135,7 +135,7 @@ impl Edge {
                 drop(result);
                 result = Box::pin(self.repeat_read(&call, read, needed, within)).await;
             }
-            let mut reply = result?;
+            let mut reply = result.map_err(|failure| self.blame_request_id(failure, options))?;
             match (&mut reply, stretch) {
                 (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
                 (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),

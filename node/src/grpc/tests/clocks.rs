@@ -1,0 +1,27 @@
+//! Request IDs whose clock values are in the future.
+
+use super::*;
+
+#[tokio::test]
+async fn only_a_client_whose_request_id_is_far_ahead_is_told_to_correct_it() {
+    let node = run(ALONE).await;
+    let mut kv = node.kv().await;
+    kv.put(put(b"k", b"old")).await.unwrap();
+    for level in [Level::Eventual, Level::Strong] {
+        let id = node.edge.new_request_id().unwrap();
+        let mut request = put(b"k", b"new");
+        request.options = Some(RequestOptions {
+            level: level.into(),
+            request_id: Some(v1::RequestId {
+                issued_hlc: Hlc(id.issued_hlc).plus_ms(3_600_000).0,
+                ..id
+            }),
+            ..RequestOptions::default()
+        });
+        let status = kv.put(request).await.unwrap_err();
+        let info = status.get_details_error_info().unwrap();
+        assert_eq!(info.reason, "INVALID");
+        // The core names no field, so this also shows that the node has recognized the core's message.
+        assert_eq!(info.metadata["field"], "options.request_id.issued_hlc");
+    }
+}
