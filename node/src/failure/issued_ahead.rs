@@ -1,4 +1,4 @@
-//! Decides who is at fault when a replica rejects the clock value in a request ID as too far ahead.
+//! Chooses the error for a request ID whose clock value a replica rejects as too far ahead.
 //!
 //! The core calls that request invalid. But the value may be right and the replica's time briefly behind, for example after a late first
 //! heartbeat. Transactions and the DynamoDB API also create their own IDs, which a client cannot correct. The error is therefore
