@@ -81,7 +81,7 @@ impl Clocks {
             ("FAKETIME_TIMESTAMP_FILE", own.file.clone().into()),
             ("FAKETIME_NO_CACHE", "1".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-            // With this workaround, timed waits on the monotonic clock return at once, and the allocator's background threads spin.
+            // Disables a workaround of the library that ends timed waits at once, which makes the allocator's background threads spin.
             ("FAKETIME_FORCE_MONOTONIC_FIX", "0".into()),
             // A frozen clock is given in Unix seconds instead of local time.
             ("FAKETIME_FMT", "%s".into()),
