@@ -4,7 +4,7 @@
 //! heartbeat. Transactions and the DynamoDB API also create their own IDs, which a client cannot correct. The error is therefore
 //! temporary, unless the client's own ID is far ahead of the node that it called. SDKs then replace the clock value.
 
-use hansa_consistency::clock::Hlc;
+use hansa_consistency::clock::{ClockAhead, Hlc};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::{Reason, Refusal};
@@ -42,10 +42,9 @@ impl Failure {
         {
             return self;
         }
-        let message = format!(
-            "{ISSUED_AHEAD} a timestamp that is {ahead_ms} ms ahead of this node's clock (the limit is {CLOCK_AHEAD_MAX_MS} ms); set it \
-             to the server clock from a recent reply"
-        );
+        let ahead = ClockAhead { ahead_ms };
+        let message =
+            format!("{ISSUED_AHEAD} {ahead}; set it to the server clock from a recent reply");
         Failure::invalid("options.request_id.issued_hlc", message)
     }
 }

@@ -25,3 +25,29 @@ async fn only_a_client_whose_request_id_is_far_ahead_is_told_to_correct_it() {
         assert_eq!(info.metadata["field"], "options.request_id.issued_hlc");
     }
 }
+
+#[tokio::test]
+async fn a_batch_whose_request_id_is_far_ahead_fails_as_a_whole() {
+    let node = run(ALONE).await;
+    let id = node.edge.new_request_id().unwrap();
+    let item = |key: &'static str| v1::BatchWriteItem {
+        key: key.into(),
+        change: Some(v1::batch_write_item::Change::Put("new".into())),
+        ..Default::default()
+    };
+    let request = v1::BatchWriteRequest {
+        keyspace: "profiles".to_owned(),
+        items: vec![item("a"), item("b")],
+        options: Some(RequestOptions {
+            request_id: Some(v1::RequestId {
+                issued_hlc: Hlc(id.issued_hlc).plus_ms(3_600_000).0,
+                ..id
+            }),
+            ..RequestOptions::default()
+        }),
+    };
+    let status = node.kv().await.batch_write(request).await.unwrap_err();
+    let info = status.get_details_error_info().unwrap();
+    assert_eq!(info.reason, "INVALID");
+    assert_eq!(info.metadata["field"], "options.request_id.issued_hlc");
+}

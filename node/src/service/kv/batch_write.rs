@@ -167,7 +167,7 @@ impl Edge {
             .map(|it| it.and_then(&mut with_reply))
             .collect();
         self.count_items(principal, &parts, outcomes.iter().map(outcome));
-        self.check_common_failure(options, &outcomes)?;
+        reply::check_common_failure(&outcomes)?;
         self.batch_reply(options, outcomes, applied, &sessions)
     }
 

@@ -1,7 +1,6 @@
 //! Combines the outcomes of a batch's items into one reply, with one session token and one receipt.
 
 use bytes::Bytes;
-use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::request::{Applied, Level, Receipt};
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::unstable::{Answer, Reason, Reply};
@@ -87,46 +86,40 @@ fn join(all: &mut Reply, item: &Reply) {
         .retain(|it| item.durable_regions.contains(it));
 }
 
-impl Edge {
-    /// Fails if all items were rejected, and some for a reason that concerns the node or the request. Clients then retry and fail over as
-    /// they do for a single write. A failed condition is a result, which such a retry would hide.
-    pub(super) fn check_common_failure(
-        &self,
-        options: &Options,
-        outcomes: &[ItemOutcome],
-    ) -> Result<(), Failure> {
-        let is_rejected =
-            |it: &Failure| it.applied == Applied::No && !it.has_reason(Reason::ConditionFailed);
-        if !outcomes
-            .iter()
-            .all(|it| it.as_ref().is_err_and(is_rejected))
-        {
-            return Ok(());
-        }
-        let concerns_node = [
-            Reason::QuorumUnreachable,
-            Reason::SessionUnavailable,
-            Reason::SessionLost,
-            Reason::NotHere,
-            Reason::AwaitingReadmission,
-            Reason::BacklogFull,
-            Reason::StoreFailed,
-            Reason::ShuttingDown,
-            Reason::Overloaded,
-            Reason::ClockOutOfBounds,
-        ];
-        let latest = self.hlc().plus_ms(CLOCK_AHEAD_MAX_MS);
-        let is_general = |failure: &&Failure| {
-            concerns_node.into_iter().any(|it| failure.has_reason(it))
-                || failure.kind() == FailureKind::KeyUnreachable
-                || options.request_id.is_some_and(|it| it.issued > latest)
-        };
-        let mut failures = outcomes.iter().filter_map(|it| it.as_ref().err());
-        failures
-            .find(is_general)
-            .map_or(Ok(()), |it| Err(it.clone()))
+/// Fails if all items were rejected, and some for a reason that concerns the node or the request. Clients then retry and fail over as
+/// they do for a single write. A failed condition is a result, which such a retry would hide.
+pub(super) fn check_common_failure(outcomes: &[ItemOutcome]) -> Result<(), Failure> {
+    let is_rejected =
+        |it: &Failure| it.applied == Applied::No && !it.has_reason(Reason::ConditionFailed);
+    if !outcomes
+        .iter()
+        .all(|it| it.as_ref().is_err_and(is_rejected))
+    {
+        return Ok(());
     }
+    let concerns_node = [
+        Reason::QuorumUnreachable,
+        Reason::SessionUnavailable,
+        Reason::SessionLost,
+        Reason::NotHere,
+        Reason::AwaitingReadmission,
+        Reason::BacklogFull,
+        Reason::StoreFailed,
+        Reason::ShuttingDown,
+        Reason::Overloaded,
+        Reason::ClockOutOfBounds,
+    ];
+    let is_general = |failure: &&Failure| {
+        concerns_node.into_iter().any(|it| failure.has_reason(it))
+            || failure.kind() == FailureKind::KeyUnreachable
+    };
+    let mut failures = outcomes.iter().filter_map(|it| it.as_ref().err());
+    failures
+        .find(is_general)
+        .map_or(Ok(()), |it| Err(it.clone()))
+}
 
+impl Edge {
     /// `sessions` has the session of each item's request ID, or 0.
     pub(super) fn batch_reply(
         &self,
