@@ -584,6 +584,9 @@ pub(crate) const LOGGED_LATE_MS: u64 = 1000;
 /// accepted value that is not known to be chosen.
 pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 
+/// How many times an acceptor halves the number of its recovery reads while they are slow.
+pub(crate) const RECOVERY_HALVINGS_MAX: u32 = 5;
+
 /// The number of slots that one step scans for unsettled values from before a restart. The step takes less than a
 /// millisecond.
 pub const RECOVERY_SLOTS_LOOKED: usize = 256;

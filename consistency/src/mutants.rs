@@ -1217,6 +1217,8 @@ rules! {
     RecoveryIgnoresOtherNodes: Stories("contended");
     /// All acceptors join a slow recovery at nearly the same time, so that the recoveries keep preempting each other.
     SlowRecoveryJoined: Stories("contended");
+    /// An acceptor keeps starting recoveries of unsettled rows at its full rate, although its earlier ones do not finish.
+    RowRecoveryNotPaced: Stories("contended");
     /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
     UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
     /// The timeout of a delegation ignores how long recent delegations have waited, so a busy node repeats its batches in another region.

@@ -8,6 +8,9 @@
 //! logs an empty value, so no log entry can settle an earlier write that was accepted but never chosen. The acceptor instead settles the
 //! row by accepting the empty value. If a recovery read finds an empty value that this acceptor has missed, the read is proposed.
 //!
+//! In an overloaded cluster, many rows stay unsettled only because their proposers are slow. The reads of all acceptors would add to that
+//! load, and keep the cluster overloaded after its clients have stopped. An acceptor therefore starts fewer reads while they are slow.
+//!
 //! The set of unsettled rows exists only in memory. After a restart, a background scan of the *slots*, the acceptor's
 //! stored state for each row, rebuilds it.
 
@@ -20,7 +23,9 @@ use bytes::Bytes;
 use crate::effect::Note;
 use crate::key::{KeyRange, NodeId, Row, ShardId};
 use crate::layout;
-use crate::limits::{DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_SLOTS_MS};
+use crate::limits::{
+    DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_HALVINGS_MAX, RECOVERY_SLOTS_MS,
+};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
@@ -29,7 +34,7 @@ use crate::request::Level;
 use crate::unstable::{Command, Request, TaskKind};
 use crate::version::Ballot;
 
-use crate::replica::pending::{JobId, Requester};
+use crate::replica::pending::{JobId, Jobs, Requester};
 use crate::replica::shard::Shard;
 use crate::replica::step::{Turn, damaged};
 use crate::replica::summaries::{StoredRows, SummaryAudit};
@@ -45,6 +50,31 @@ pub(crate) struct Unsettled {
     has_gaps: bool,
     /// Whether a strong scan needs the result of the running scan.
     is_awaited: bool,
+    pace: Pace,
+}
+
+/// Limits the number of recovery reads in progress.
+#[derive(Clone, Debug, Default)]
+struct Pace {
+    /// The reads that were in progress at the end of the previous tick.
+    reads: Vec<JobId>,
+    /// How many times the limit is halved.
+    halvings: u32,
+}
+
+impl Pace {
+    /// The number of reads that this tick may start. The limit is `most` at first. It halves if a tick was too short for most of the
+    /// reads, and otherwise doubles.
+    fn begin_tick(&mut self, jobs: &Jobs, most: usize) -> usize {
+        let before = self.reads.len();
+        self.reads.retain(|it| jobs.contains_key(it));
+        self.halvings = match self.reads.len() * 2 > before {
+            true => (self.halvings + 1).min(RECOVERY_HALVINGS_MAX),
+            false => self.halvings.saturating_sub(1),
+        };
+        let limit = (most >> self.halvings).max(1);
+        limit.saturating_sub(self.reads.len())
+    }
 }
 
 impl Default for Unsettled {
@@ -54,6 +84,7 @@ impl Default for Unsettled {
             scan: Some(Bytes::new()),
             has_gaps: false,
             is_awaited: false,
+            pace: Pace::default(),
         }
     }
 }
@@ -252,22 +283,42 @@ impl Replica {
             };
             *reachable.entry(shard).or_insert_with(reached)
         };
-        let due: Vec<(Row, Ballot)> = self
+        let mut due: Vec<(Duration, &Row, Ballot)> = self
             .strong
             .unsettled
             .rows
             .iter()
             .filter(|(row, (_, since))| now >= *since + patience && may_recover(row.shard()))
-            .map(|(row, (ballot, _))| (row.clone(), *ballot))
-            .take(self.batches.recovered_rows)
+            .map(|(row, (ballot, since))| (*since, row, *ballot))
             .collect();
+        // The oldest rows go first, so that rows whose reads keep failing do not starve the others.
+        let most = self.batches.recovered_rows;
+        if due.len() > most {
+            due.select_nth_unstable(most);
+            due.truncate(most);
+        }
+        due.sort_unstable();
+        let due = due
+            .into_iter()
+            .map(|(_, row, ballot)| (row.clone(), ballot));
+        self.recover_rows(turn, due.collect());
+    }
+
+    /// Settles the rows that show their accepted ballot as chosen, and starts reads of as many others as the pace allows.
+    fn recover_rows(&mut self, turn: &mut Turn<'_>, due: Vec<(Row, Ballot)>) {
+        let (now, most) = (turn.now.monotonic, self.batches.recovered_rows);
+        let mut allowed = self.strong.unsettled.pace.begin_tick(&self.jobs, most);
+        if self.rules.broken(Mutant::RowRecoveryNotPaced) {
+            allowed = most;
+        }
         for (row, ballot) in due {
             match self.record(turn, &row) {
                 Ok(Some(record)) if record.chosen >= ballot => {
                     self.strong.unsettled.chosen(&row, ballot);
                     continue;
                 }
-                Ok(_) => {}
+                Ok(_) if allowed == 0 => continue,
+                Ok(_) => allowed -= 1,
                 Err(damage) => {
                     self.handle_damage(turn, damage);
                     // Try again later, when the row has been repaired.
@@ -278,6 +329,7 @@ impl Replica {
             turn.note(Note::Settled);
             self.strong.unsettled.accepted(&row, ballot, now);
             let job = self.open_own_read(turn, &row);
+            self.strong.unsettled.pace.reads.push(job);
             self.begin_read(turn, job, row);
         }
     }

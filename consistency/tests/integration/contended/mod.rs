@@ -8,10 +8,12 @@
 //! `Repeated`, the writer uses a ballot that it reserved during its previous write. On a contended key, one node *combines* the writes of
 //! several nodes in its own proposals.
 //!
-//! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows.
+//! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows, and
+//! `unsettled.rs` tests the recovery of many writes on slow nodes.
 
 mod overload;
 mod sale;
+mod unsettled;
 
 use std::time::Duration;
 

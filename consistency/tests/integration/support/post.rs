@@ -49,6 +49,10 @@ pub(crate) struct Post {
     pub(crate) recorded: Option<Vec<Mail>>,
     /// If set, delays the messages between two nodes beyond their latency.
     pub(crate) overload: Option<Overload>,
+    /// The time that a node needs for each message from another node. Further messages wait, so their delay grows with the load.
+    pub(crate) service_time: Duration,
+    /// When each node will have handled the messages that were sent to it.
+    busy_until: BTreeMap<NodeId, Duration>,
 }
 
 /// The delays of overloaded nodes. Each link still delivers its messages in order, except that heartbeats can overtake other messages.
@@ -138,7 +142,12 @@ impl Post {
             return;
         }
         let inlet = self.inlet.as_mut().filter(|it| it.carries(&mail));
-        let left = inlet.map_or(now, |it| it.carry(now, &mail.envelope.message));
+        let mut left = inlet.map_or(now, |it| it.carry(now, &mail.envelope.message));
+        if !near && !self.service_time.is_zero() {
+            let busy_until = self.busy_until.entry(mail.to).or_default();
+            left = left.max(*busy_until) + self.service_time;
+            *busy_until = left;
+        }
         if let Some(recorded) = self.recorded.as_mut().filter(|_| !near) {
             recorded.push(mail.clone());
         }
