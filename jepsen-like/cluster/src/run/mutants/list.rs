@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use hansa_consistency::mutants::Mutant;
 
-use super::stages::{forgotten_votes, premature_confirmation, started_twice, torn_often};
+use super::stages::{
+    cut_often_in_isolation, forgotten_votes, late_writes, premature_confirmation, started_twice,
+    torn_often, votes_of_old_copy,
+};
 use super::{Candidate, Cell, Levels, Nemesis, Planned, Recipe, Workload};
 
 /// The sync time of a slow disk, in milliseconds. It makes commit groups large, so most moments fall between a write
@@ -28,8 +31,7 @@ const BRISK: Duration = Duration::from_millis(20);
 /// A maximum client pause that keeps commit groups full.
 const BUSY: Duration = Duration::from_millis(8);
 
-/// Returns all candidates: the process and disk mutants, and then the core mutants that real processes must also
-/// expose.
+/// Returns all candidates: the process and disk mutants, and the core mutants that real processes must also expose.
 #[must_use]
 pub fn all() -> Vec<Candidate> {
     let processes = disks().into_iter().chain(staged());
@@ -80,8 +82,6 @@ fn disks() -> Vec<Candidate> {
     };
     vec![
         on("SyncSkipped", PowerCut),
-        // The next group's sync covers the writes whose sync was skipped.
-        counted("SyncSkippedAtTimes"),
         counted("RepliedBeforeSync"),
         between("SentBeforeSync"),
         on("SyncFailureIgnored", FailedSync),
@@ -99,6 +99,7 @@ fn disks() -> Vec<Candidate> {
 /// Returns the mutants that only a specific sequence of faults exposes.
 fn staged() -> Vec<Candidate> {
     use Levels::{Eventual, Strong};
+    let unchecked_start = format!("{:?}", Mutant::IncarnationReused);
     let on = |name, workload, levels, recipe, stage: Vec<Planned>| {
         let kinds: BTreeSet<Nemesis> = stage.iter().map(|it| it.of).collect();
         let kinds: Vec<Nemesis> = kinds.into_iter().collect();
@@ -131,7 +132,20 @@ fn staged() -> Vec<Candidate> {
     let torn = on("BatchTorn", Workload::All, Eventual, all, torn_often());
     let told = premature_confirmation();
     let told = on("ClaimsIgnored", Workload::Counter, Eventual, acked, told);
+    let (counter, alone) = (Workload::Counter.recipe(), cut_often_in_isolation());
+    let skipped = on(
+        "SyncSkippedAtTimes",
+        Workload::Counter,
+        Eventual,
+        counter,
+        alone,
+    );
     vec![
+        // Any other sync covers the writes whose sync was skipped, so the disk must often be idle.
+        Candidate {
+            think: RELAXED,
+            ..cut(skipped)
+        },
         Candidate {
             slow_ms: SLOW_MS,
             ..cut(torn)
@@ -151,6 +165,7 @@ fn staged() -> Vec<Candidate> {
         },
         cut(strong("ShortStoreAccepted", forgotten_votes(400))),
         strong("StartCounted", started_twice()),
+        strong(&unchecked_start, votes_of_old_copy()),
         Candidate {
             slow_ms: SLUGGISH_MS,
             clients: MANY,
@@ -160,16 +175,21 @@ fn staged() -> Vec<Candidate> {
 }
 
 fn core() -> Vec<Candidate> {
-    use Levels::{Eventual, Mixed, Session, Strong};
-    use Nemesis::{Flapping, FullPartition, Jitter, Kill, OldCopy, Pause, RegionIsolation, Reset};
+    use Levels::{Mixed, Session, Strong};
+    use Nemesis::{Delay, Flapping, FullPartition, Jitter, Kill, Pause, RegionIsolation, Reset};
     use Workload::{Contended, Counter, CounterIds, Register, Sessions};
     let of = |mutant: Mutant, workload, levels, nemeses: &[Nemesis]| {
         candidate(&format!("{mutant:?}"), workload, levels, nemeses)
     };
     // A session moves from a region that makes progress to an isolated region.
-    let stranded = |mutant, levels| Candidate {
+    let stranded = |mutant| Candidate {
         think: BRISK,
-        ..of(mutant, Sessions, levels, &[RegionIsolation])
+        ..of(mutant, Sessions, Session, &[RegionIsolation])
+    };
+    let one_counter = Recipe {
+        keys: 1,
+        hop: Sessions.recipe().hop,
+        ..Counter.recipe()
     };
     vec![
         of(Mutant::NoDedup, CounterIds, Strong, &[Reset, Kill]),
@@ -186,16 +206,19 @@ fn core() -> Vec<Candidate> {
             think: BUSY,
             ..of(Mutant::PromiseIgnored, Counter, Strong, &[Jitter])
         },
-        stranded(Mutant::TokenReplaced, Session),
-        stranded(Mutant::StrongIgnoresToken, Mixed),
-        stranded(Mutant::SessionServedUncovered, Session),
+        stranded(Mutant::TokenReplaced),
+        // The strong request must follow a session's write to the same key, before that write has reached a quorum.
+        Candidate {
+            stage: Some((late_writes(), one_counter)),
+            clients: SOME,
+            ..of(Mutant::StrongIgnoresToken, Sessions, Mixed, &[Delay])
+        },
+        stranded(Mutant::SessionServedUncovered),
         of(
             Mutant::TimeoutSaysNotApplied,
             Register,
             Strong,
             &[Pause, RegionIsolation],
         ),
-        // Every reader notices a total that decreases, while overwrites would hide a lost value.
-        of(Mutant::IncarnationReused, Counter, Eventual, &[OldCopy]),
     ]
 }

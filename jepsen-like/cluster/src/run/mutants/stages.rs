@@ -48,24 +48,45 @@ fn without_c(wire: Wire) -> Vec<Action> {
     [between(A, C, wire), between(B, C, wire)].concat()
 }
 
-/// A and B choose values without C. A loses power, along with its last `tail_ms` of synced data. Then B is cut off, so A
-/// and C form a majority in which neither knows the latest values.
+/// A loses power, along with its last `tail_ms` of synced data and the votes in it.
 pub(super) fn forgotten_votes(tail_ms: u64) -> Vec<Planned> {
-    use Nemesis::{LostTail, RegionIsolation, Reset};
-    let lost = Action::Data(A, Data::LoseTail(tail_ms));
-    Stage::default()
+    lose_votes(Stage::default(), Nemesis::LostTail, Data::LoseTail(tail_ms))
+}
+
+/// A starts from an old copy of its data, which lacks its latest votes.
+pub(super) fn votes_of_old_copy() -> Vec<Planned> {
+    let kept = [
+        Action::Kill(A),
+        Action::Data(A, Data::Keep),
+        Action::Start(A),
+    ];
+    let stage = Stage::default().begin(300, Nemesis::OldCopy, &kept);
+    lose_votes(stage, Nemesis::OldCopy, Data::Restore)
+}
+
+/// A and B choose values without C, and then `loss` strikes A's disk. B is cut off, so A and C form a majority in which neither knows
+/// the latest values.
+fn lose_votes(stage: Stage, of: Nemesis, loss: Data) -> Vec<Planned> {
+    use Nemesis::{RegionIsolation, Reset};
+    stage
         .begin(1_500, RegionIsolation, &without_c(Wire::Blackhole))
-        .begin(4_500, LostTail, &[Action::Kill(A), lost])
+        .begin(4_500, of, &[Action::Kill(A), Action::Data(A, loss)])
         // A's earlier messages have reached B, and will never reach C.
         .begin(4_700, Reset, &between(A, C, Wire::Reset))
         .then(4_700, RegionIsolation, &between(A, B, Wire::Blackhole))
         .then(4_800, Reset, &between(A, C, Wire::Open))
-        .then(4_800, LostTail, &[Action::Start(A)])
+        .then(4_800, of, &[Action::Start(A)])
         .0
 }
 
-/// The extra delay from B to A, in milliseconds.
+/// The extra delay of a slow link, in milliseconds.
 const LATE_MS: u64 = 1_000;
+
+/// C's messages arrive late, so A and B choose values without C's latest writes.
+pub(super) fn late_writes() -> Vec<Planned> {
+    let late = [A, B].map(|to| Action::Wire(C, to, Wire::Delay(LATE_MS)));
+    Stage::default().begin(300, Nemesis::Delay, &late).0
+}
 
 /// A starts twice from the same copy of its data. B knows of the first start, but replies late and returns A's log even
 /// later. In between, B is cut off, so A and C form a majority in which neither knows the values that A and B chose.
@@ -113,13 +134,28 @@ pub(super) fn premature_confirmation() -> Vec<Planned> {
 
 /// Each node in turn loses power during a sync, and keeps part of its unsynced data.
 pub(super) fn torn_often() -> Vec<Planned> {
+    restart_in_turn(Stage::default(), Nemesis::TornWrite, Data::Tear)
+}
+
+/// All nodes are cut off from each other, so each has the only copy of its writes. Each node in turn then loses power.
+pub(super) fn cut_often_in_isolation() -> Vec<Planned> {
+    let wires = [without_c(Wire::Reset), between(A, B, Wire::Reset).into()];
+    let stage = Stage::default().begin(300, Nemesis::Reset, &wires.concat());
+    restart_in_turn(stage, Nemesis::PowerCut, Data::DropUnsynced)
+}
+
+/// Adds ten restarts. Each applies `data` to the disk of the next node.
+fn restart_in_turn(stage: Stage, of: Nemesis, data: Data) -> Vec<Planned> {
     const EVERY_MS: u64 = 900;
     (1..=10)
-        .fold(Stage::default(), |stage, number| {
+        .fold(stage, |stage, number| {
             let node = (number % 3) as NodeIndex;
-            let torn = Action::Data(node, Data::Tear);
-            let all = [Action::Kill(node), torn, Action::Start(node)];
-            stage.begin(number * EVERY_MS, Nemesis::TornWrite, &all)
+            let all = [
+                Action::Kill(node),
+                Action::Data(node, data),
+                Action::Start(node),
+            ];
+            stage.begin(number * EVERY_MS, of, &all)
         })
         .0
 }
