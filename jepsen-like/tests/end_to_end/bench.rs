@@ -363,8 +363,9 @@ fn growing_and_copying_are_measured() {
 #[test]
 fn large_measures_every_part_and_deletes_its_data() {
     let folder = tempfile::tempdir().unwrap();
+    // With less than 1 MiB, a node that stops would leave the rows in its journal.
     let json = json_of(
-        "bench large --target hansa --rows 500 --load-with atomic --time 0.05 --warm-up 0 --clients 4 --dir",
+        "bench large --target hansa --rows 2000 --load-with atomic --time 0.05 --warm-up 0 --clients 4 --dir",
         &[folder.path().to_owned()],
     );
     assert_eq!(json["not_measured"], serde_json::json!([]));
@@ -377,9 +378,9 @@ fn large_measures_every_part_and_deletes_its_data() {
     assert_eq!(copy["has_history"], true, "{copy}");
     // The history holds each value once more, and the rest of the store holds the rows.
     let bytes = |field: &str| results["load"][field].as_u64().unwrap();
-    assert!(bytes("history_bytes") >= 500_000, "{results}");
+    assert!(bytes("history_bytes") >= 2_000_000, "{results}");
     assert!(
-        bytes("disk_bytes") >= bytes("history_bytes") + 500_000,
+        bytes("disk_bytes") >= bytes("history_bytes") + 2_000_000,
         "{results}"
     );
     // The node's reads pass through the library that delays them.

@@ -211,7 +211,8 @@ impl<'a> Server<'a> {
 
     /// Returns the part of the disk space that holds the change history, or `None` if the store does not have that layout.
     ///
-    /// The server must have stopped cleanly, because the journal otherwise also holds the rows that are not flushed yet.
+    /// The server must have stopped cleanly, because the journal otherwise also holds the rows that are not flushed yet. A clean stop
+    /// leaves up to 1 MiB of them.
     pub(super) fn history_bytes(&self) -> Option<u64> {
         let folders = HISTORY_FOLDERS.map(|it| self.data(FIRST).join(it));
         let sizes = folders
