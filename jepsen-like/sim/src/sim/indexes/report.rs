@@ -11,7 +11,7 @@ use super::query::{Page, Query};
 /// The number of runs from which the counts must reach their minimums. Faults can dominate fewer runs.
 const JUDGED_FROM_RUNS: u64 = 20;
 
-/// An event that is counted. [`EVENTS`] describes each.
+/// An event that is counted. `EVENTS` describes each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Count {
     Run,

@@ -19,7 +19,7 @@ pub struct Report {
     pub counts: Counts,
 }
 
-/// An event that is counted. [`EVENTS`], [`UNIQUE_EVENTS`] and [`CREATION_EVENTS`] describe them.
+/// An event that is counted. `EVENTS`, `UNIQUE_EVENTS` and `CREATION_EVENTS` describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Count {
     Run,
