@@ -591,8 +591,8 @@ fn restores(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     run_on_nodes(root, scope, &mut command)
 }
 
-/// Runs a harness command that starts nodes. The release check gives it optimized nodes, which users run, and which leave a small
-/// machine enough CPU time for the largest clusters. CI's samples use the test build, which has assertions enabled.
+/// Runs a harness command that starts nodes. The release check gives it optimized nodes, which users run, and which need less
+/// CPU time. CI's samples use the test build, which has assertions enabled.
 fn run_on_nodes(root: &Path, scope: Scope, command: &mut Command) -> anyhow::Result<bool> {
     if scope != Scope::Full {
         return succeeds(command);

@@ -66,23 +66,22 @@ fn disks() -> Vec<Candidate> {
         think: BRISK,
         ..on(name, PowerCut)
     };
-    // A lost increment affects every later total, while an overwrite hides a lost value. Eventual writes also avoid
-    // votes, which wait for the sequence file and therefore for the next sync.
-    let counted = |name| Candidate {
-        cell: Cell {
-            workload: Workload::Counter,
-            levels: Levels::Eventual,
-            nemeses: vec![PowerCut],
-        },
-        ..between(name)
-    };
     let proved = |name, nemesis, proof| Candidate {
         equivalent: Some(proof),
         ..on(name, nemesis)
     };
     vec![
         on("SyncSkipped", PowerCut),
-        counted("RepliedBeforeSync"),
+        // A lost increment affects every later total, while an overwrite hides a lost value. Eventual writes also avoid
+        // votes, which wait for the sequence file and therefore for the next sync.
+        Candidate {
+            cell: Cell {
+                workload: Workload::Counter,
+                levels: Levels::Eventual,
+                nemeses: vec![PowerCut],
+            },
+            ..between("RepliedBeforeSync")
+        },
         between("SentBeforeSync"),
         on("SyncFailureIgnored", FailedSync),
         on("FailureSaysNotApplied", FailedSync),
@@ -98,8 +97,9 @@ fn disks() -> Vec<Candidate> {
 
 /// Returns the mutants that only a specific sequence of faults exposes.
 fn staged() -> Vec<Candidate> {
-    use Levels::{Eventual, Strong};
+    use Levels::{Eventual, Mixed, Strong};
     let unchecked_start = format!("{:?}", Mutant::IncarnationReused);
+    let ignored_token = format!("{:?}", Mutant::StrongIgnoresToken);
     let on = |name, workload, levels, recipe, stage: Vec<Planned>| {
         let kinds: BTreeSet<Nemesis> = stage.iter().map(|it| it.of).collect();
         let kinds: Vec<Nemesis> = kinds.into_iter().collect();
@@ -140,6 +140,12 @@ fn staged() -> Vec<Candidate> {
         counter,
         alone,
     );
+    let sessions = Workload::Sessions;
+    let one_counter = Recipe {
+        keys: 1,
+        hop: sessions.recipe().hop,
+        ..counter
+    };
     vec![
         // Any other sync covers the writes whose sync was skipped, so the disk must often be idle.
         Candidate {
@@ -166,6 +172,12 @@ fn staged() -> Vec<Candidate> {
         cut(strong("ShortStoreAccepted", forgotten_votes(400))),
         strong("StartCounted", started_twice()),
         strong(&unchecked_start, votes_of_old_copy()),
+        // The strong request must follow a session's write to the same key, before that write has reached a quorum.
+        Candidate {
+            clients: SOME,
+            think: RELAXED,
+            ..on(&ignored_token, sessions, Mixed, one_counter, late_writes())
+        },
         Candidate {
             slow_ms: SLUGGISH_MS,
             clients: MANY,
@@ -175,8 +187,8 @@ fn staged() -> Vec<Candidate> {
 }
 
 fn core() -> Vec<Candidate> {
-    use Levels::{Mixed, Session, Strong};
-    use Nemesis::{Delay, Flapping, FullPartition, Jitter, Kill, Pause, RegionIsolation, Reset};
+    use Levels::{Session, Strong};
+    use Nemesis::{Flapping, FullPartition, Jitter, Kill, Pause, RegionIsolation, Reset};
     use Workload::{Contended, Counter, CounterIds, Register, Sessions};
     let of = |mutant: Mutant, workload, levels, nemeses: &[Nemesis]| {
         candidate(&format!("{mutant:?}"), workload, levels, nemeses)
@@ -185,11 +197,6 @@ fn core() -> Vec<Candidate> {
     let stranded = |mutant| Candidate {
         think: BRISK,
         ..of(mutant, Sessions, Session, &[RegionIsolation])
-    };
-    let one_counter = Recipe {
-        keys: 1,
-        hop: Sessions.recipe().hop,
-        ..Counter.recipe()
     };
     vec![
         of(Mutant::NoDedup, CounterIds, Strong, &[Reset, Kill]),
@@ -207,12 +214,6 @@ fn core() -> Vec<Candidate> {
             ..of(Mutant::PromiseIgnored, Counter, Strong, &[Jitter])
         },
         stranded(Mutant::TokenReplaced),
-        // The strong request must follow a session's write to the same key, before that write has reached a quorum.
-        Candidate {
-            stage: Some((late_writes(), one_counter)),
-            clients: SOME,
-            ..of(Mutant::StrongIgnoresToken, Sessions, Mixed, &[Delay])
-        },
         stranded(Mutant::SessionServedUncovered),
         of(
             Mutant::TimeoutSaysNotApplied,
