@@ -584,6 +584,9 @@ pub(crate) const LOGGED_LATE_MS: u64 = 1000;
 /// accepted value that is not known to be chosen.
 pub const RECOVERY_ROWS_PER_TICK: usize = 64;
 
+/// The number of unsettled rows that one tick searches for due ones, as a multiple of the slots that one step scans.
+pub(crate) const RECOVERY_WINDOW_FACTOR: usize = 16;
+
 /// How many times an acceptor halves the number of its recovery reads while they are slow.
 pub(crate) const RECOVERY_HALVINGS_MAX: u32 = 5;
 

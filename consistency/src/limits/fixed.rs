@@ -12,7 +12,7 @@
 //! | `INDEX_FIELDS_MAX`, `MATCH_BYTES_MAX`, `ORDER_BYTES_MAX`, `POINTER_BYTES_MAX`, `OWNER_CHANGES_MAX`, `TRANSACTION_TARGETS_MAX`, `TRANSACTION_BYTES_MAX` | They limit indexes and transactions, and clients depend on them. |
 //! | `GROUP_OPERATIONS_MAX`, `HANDED_MAX`, `SEQ_MAX` | They validate the messages of peers, whose caps may be higher. |
 //! | `RECENT_ANSWERS_MAX`, `RECENT_SESSIONS_MAX`, `FOREIGN_REQUEST_IDS_MAX`, `RANGE_SLOTS_MAX` | They are the defaults of adjustable sizes, which replace them before the first step. |
-//! | `TRANSFER_PAGE_BYTES`, `HISTORY_PAGE_FACTOR`, `TRANSFER_ROW_BYTES`, `PAGE_BYTES_MIN`, `COLLECT_ROW_BYTES`, `RECOVERY_HALVINGS_MAX` | They bound or scale an adjustable size. |
+//! | `TRANSFER_PAGE_BYTES`, `HISTORY_PAGE_FACTOR`, `TRANSFER_ROW_BYTES`, `PAGE_BYTES_MIN`, `COLLECT_ROW_BYTES`, `RECOVERY_HALVINGS_MAX`, `RECOVERY_WINDOW_FACTOR` | They bound or scale an adjustable size. |
 //! | `SCAN_BYTES_MAX`, `PAGE_BYTES`, `STRONG_PAGE_ROWS` | They end a page outside the replica, where the caller's limit on rows takes the same path. |
 //! | `GROUPS_AWAY_MAX`, `GROUPS_AWAY_AT_ONCE` | They are already small. |
 //! | `COMBINE_BYTES_MAX` | The largest possible batch fits, so no node reaches it. |

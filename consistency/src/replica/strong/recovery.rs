@@ -25,6 +25,7 @@ use crate::key::{KeyRange, NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{
     DEADLINE_DEFAULT_MS, RECOVERY_AFTER_MS, RECOVERY_HALVINGS_MAX, RECOVERY_SLOTS_MS,
+    RECOVERY_WINDOW_FACTOR,
 };
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
@@ -50,6 +51,8 @@ pub(crate) struct Unsettled {
     has_gaps: bool,
     /// Whether a strong scan needs the result of the running scan.
     is_awaited: bool,
+    /// The row at which the next search for due rows starts.
+    cursor: Row,
     pace: Pace,
 }
 
@@ -84,6 +87,7 @@ impl Default for Unsettled {
             scan: Some(Bytes::new()),
             has_gaps: false,
             is_awaited: false,
+            cursor: Row::FIRST,
             pace: Pace::default(),
         }
     }
@@ -101,6 +105,18 @@ impl Unsettled {
 
     pub(super) fn rows_in(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
         self.rows.range(range.rows()).map(|(row, _)| row)
+    }
+
+    /// Iterates once over all rows, starting at the cursor.
+    fn after_cursor(&self) -> impl Iterator<Item = (&Row, &(Ballot, Duration))> {
+        let before = self.rows.range(..&self.cursor);
+        self.rows.range(&self.cursor..).chain(before)
+    }
+
+    /// Moves the cursor past `count` rows, or back to the start if there are no others.
+    fn advance_cursor(&mut self, count: usize) {
+        let next = self.after_cursor().nth(count).map(|it| it.0.clone());
+        self.cursor = next.unwrap_or(Row::FIRST);
     }
 
     /// Marks a row as unsettled after a value was accepted.
@@ -258,19 +274,7 @@ impl Replica {
         if !self.votes() && !self.uses_unconfirmed_store(turn.now.monotonic) {
             return;
         }
-        // Stop tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
-        // before.
-        let (me, shards) = (self.me.node, &self.shards);
-        if !self.topology.read_only.is_empty() {
-            let unsettled = &mut self.strong.unsettled;
-            let before = unsettled.len();
-            unsettled.rows.retain(|row, _| {
-                !shards
-                    .get(&row.shard())
-                    .is_some_and(|it| only_reads(it, me))
-            });
-            unsettled.has_gaps |= unsettled.len() < before;
-        }
+        self.forget_read_only_rows();
         let now = turn.now.monotonic;
         // Each replica waits for a different time, so that usually only one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);
@@ -283,11 +287,16 @@ impl Replica {
             };
             *reachable.entry(shard).or_insert_with(reached)
         };
+        // A replica whose logs lag can have millions of unsettled rows, so each tick checks only the next ones.
+        let window = self
+            .batches
+            .scanned_slots
+            .saturating_mul(RECOVERY_WINDOW_FACTOR);
         let mut due: Vec<(Duration, &Row, Ballot)> = self
             .strong
             .unsettled
-            .rows
-            .iter()
+            .after_cursor()
+            .take(window)
             .filter(|(row, (_, since))| now >= *since + patience && may_recover(row.shard()))
             .map(|(row, (ballot, since))| (*since, row, *ballot))
             .collect();
@@ -300,8 +309,29 @@ impl Replica {
         due.sort_unstable();
         let due = due
             .into_iter()
-            .map(|(_, row, ballot)| (row.clone(), ballot));
-        self.recover_rows(turn, due.collect());
+            .map(|(_, row, ballot)| (row.clone(), ballot))
+            .collect();
+        self.strong.unsettled.advance_cursor(window);
+        self.recover_rows(turn, due);
+    }
+
+    /// Stops tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
+    /// before.
+    fn forget_read_only_rows(&mut self) {
+        if self.topology.read_only.is_empty() {
+            return;
+        }
+        let (me, shards) = (self.me.node, &self.shards);
+        let unsettled = &mut self.strong.unsettled;
+        let is_read_only = |id: &ShardId| shards.get(id).is_some_and(|it| only_reads(it, me));
+        let has_rows = |id: &ShardId| {
+            let range = KeyRange::prefixed(Bytes::copy_from_slice(&id.prefix()));
+            unsettled.rows_in(&range).next().is_some()
+        };
+        if shards.keys().any(|it| is_read_only(it) && has_rows(it)) {
+            unsettled.rows.retain(|row, _| !is_read_only(&row.shard()));
+            unsettled.has_gaps = true;
+        }
     }
 
     /// Settles the rows that show their accepted ballot as chosen, and starts reads of as many others as the pace allows.
@@ -360,5 +390,40 @@ impl Replica {
         let deadline = turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
         let request = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
         self.open_job(Requester::Recovery, request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+
+    /// Returns the rows that one tick checks, and moves on as a tick does.
+    fn next_window(unsettled: &mut Unsettled, size: usize) -> Vec<Row> {
+        let window = unsettled.after_cursor().take(size);
+        let rows = window.map(|it| it.0.clone()).collect();
+        unsettled.advance_cursor(size);
+        rows
+    }
+
+    #[test]
+    fn windows_take_turns_even_if_no_row_settles() {
+        let mut unsettled = Unsettled::default();
+        for key in 0..10_u8 {
+            let row = Row::new(KeyspaceId(1), 4, &[key], b"", None).unwrap();
+            unsettled.accepted(&row, Ballot::ZERO, Duration::ZERO);
+        }
+        let all: Vec<Row> = unsettled.rows.keys().cloned().collect();
+        assert_eq!(next_window(&mut unsettled, 4), all[..4]);
+        // The row at the cursor settles.
+        unsettled.remove(&all[4]);
+        assert_eq!(next_window(&mut unsettled, 4), all[5..9]);
+        assert_eq!(
+            next_window(&mut unsettled, 4),
+            [&all[9..], &all[..3]].concat()
+        );
+        // A large window has each row once, wherever it starts.
+        let rest = [&all[3..4], &all[5..], &all[..3]].concat();
+        assert_eq!(next_window(&mut unsettled, 100), rest);
     }
 }
