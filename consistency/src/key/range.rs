@@ -7,7 +7,7 @@ use std::ops::{Bound, Range};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Row, escape, escape_open, partition_prefix, prefix_end};
+use super::{Row, ShardId, escape, escape_open, partition_prefix, prefix_end};
 
 /// The direction of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -110,6 +110,11 @@ impl KeyRange {
             let end = successor(&key);
             KeyRange::new(key.into(), end)
         })
+    }
+
+    /// All rows of a shard.
+    pub(crate) fn of_shard(shard: ShardId) -> KeyRange {
+        KeyRange::prefixed(Bytes::copy_from_slice(&shard.prefix()))
     }
 
     /// The range of all keys that start with `prefix`. The prefix must have a byte below `ff`, so that the range has an upper bound.

@@ -13,8 +13,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use crate::key::{KeyRange, KeyspaceId, Row, ShardId};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
@@ -177,7 +175,7 @@ impl Replica {
             }
             let mut rows = BTreeMap::new();
             for shard in shards {
-                let range = KeyRange::prefixed(Bytes::copy_from_slice(&shard.prefix()));
+                let range = KeyRange::of_shard(shard);
                 let locked = strong.intents.rows_in(&range);
                 let all = strong.unsettled.rows_in(&range).chain(locked);
                 rows.extend(

@@ -324,10 +324,7 @@ impl Replica {
         let (me, shards) = (self.me.node, &self.shards);
         let unsettled = &mut self.strong.unsettled;
         let is_read_only = |id: &ShardId| shards.get(id).is_some_and(|it| only_reads(it, me));
-        let has_rows = |id: &ShardId| {
-            let range = KeyRange::prefixed(Bytes::copy_from_slice(&id.prefix()));
-            unsettled.rows_in(&range).next().is_some()
-        };
+        let has_rows = |id: &ShardId| unsettled.rows_in(&KeyRange::of_shard(*id)).next().is_some();
         if shards.keys().any(|it| is_read_only(it) && has_rows(it)) {
             unsettled.rows.retain(|row, _| !is_read_only(&row.shard()));
             unsettled.has_gaps = true;

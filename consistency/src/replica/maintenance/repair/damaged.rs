@@ -50,7 +50,7 @@ impl Replica {
     /// Whether a shard has a row that is known to be damaged. Such a row misses changes until it is repaired.
     pub(crate) fn has_damaged_row(&self, shard: ShardId) -> bool {
         let damaged = &self.maintenance.repairs.damaged.rows;
-        let rows = || KeyRange::prefixed(Bytes::copy_from_slice(&shard.prefix())).rows();
+        let rows = || KeyRange::of_shard(shard).rows();
         !damaged.is_empty() && damaged.range(rows()).next().is_some()
     }
 
