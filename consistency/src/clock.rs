@@ -63,6 +63,11 @@ impl Hlc {
         Hlc(self.0.saturating_add(ms << 16))
     }
 
+    /// When a write with this timestamp and this time to live expires, or `None` for never.
+    pub(crate) fn expiry(self, ttl: Option<Duration>) -> Option<Hlc> {
+        ttl.map(|it| self.plus_ms(it.as_millis() as u64))
+    }
+
     fn next(self) -> Hlc {
         Hlc(self.0 + 1)
     }

@@ -151,12 +151,16 @@ impl State {
 
     /// Creates a register write that expires `ttl` after its timestamp. A delete never expires.
     pub fn written(stamp: Stamp, value: Option<Bytes>, ttl: Option<Duration>) -> State {
-        let ttl = ttl.filter(|_| value.is_some());
-        let after = |ttl: Duration| stamp.hlc.plus_ms(ttl.as_millis() as u64);
+        State::written_until(stamp, value, stamp.hlc.expiry(ttl))
+    }
+
+    /// Creates a register write that expires at the time `expiry`. A delete never expires.
+    pub(crate) fn written_until(stamp: Stamp, value: Option<Bytes>, expiry: Option<Hlc>) -> State {
+        let expires_at = expiry.filter(|_| value.is_some()).unwrap_or(Hlc::ZERO);
         State::Register(LWWReg {
             val: Payload {
                 value,
-                expires_at: ttl.map_or(Hlc::ZERO, after),
+                expires_at,
                 lineage: CausalHistory::default(),
             },
             marker: stamp,

@@ -175,16 +175,15 @@ impl RowCopy {
         now: Hlc,
         rules: Rules,
     ) -> Result<State, Overflow> {
-        let left_ms = self.expires_at.ms().saturating_sub(now.ms());
-        let ttl = (self.expires_at > Hlc::ZERO).then(|| Duration::from_millis(left_ms));
-        let content = match ttl {
-            Some(Duration::ZERO) => &Copied::Nothing,
-            _ => &self.content,
+        let expiry = (self.expires_at > Hlc::ZERO).then(|| self.expires_at.max(now));
+        let content = match expiry == Some(now) {
+            true => &Copied::Nothing,
+            false => &self.content,
         };
         let writer = Writer {
             actor: Actor::Origin(HUB),
             now,
-            ttl,
+            expiry,
             rules,
         };
         match (holds, content) {
@@ -209,7 +208,7 @@ impl RowCopy {
                 {
                     return Ok(equal.clone());
                 }
-                Ok(State::written(stamp, value, ttl).over(before))
+                Ok(State::written_until(stamp, value, expiry).over(before))
             }
         }
     }

@@ -16,8 +16,6 @@
 mod counter;
 mod element;
 
-use std::time::Duration;
-
 use super::{Actor, Counter, Element, Overflow, State};
 use crate::clock::Hlc;
 use crate::mutants::{Mutant, Rules};
@@ -44,20 +42,15 @@ pub(crate) struct Writer {
     pub(crate) actor: Actor,
     /// The timestamp of the write.
     pub(crate) now: Hlc,
-    /// The keyspace's time to live.
-    pub(crate) ttl: Option<Duration>,
+    /// When the write expires, or `None` for never.
+    pub(crate) expiry: Option<Hlc>,
     pub(crate) rules: Rules,
 }
 
 impl Writer {
-    /// Whether the keyspace has a time to live, or the row's `state` was written with one. A write must then use [`Update::change`].
+    /// Whether this write or the row's `state` has an expiry time. The write must then use [`Update::change`].
     pub(crate) fn involves_expiry(&self, state: Option<&State>) -> bool {
-        self.ttl.is_some() || state.is_some_and(State::has_expiry)
-    }
-
-    /// When the write expires, or `None` for never.
-    fn expiry(&self) -> Option<Hlc> {
-        self.ttl.map(|ttl| self.now.plus_ms(ttl.as_millis() as u64))
+        self.expiry.is_some() || state.is_some_and(State::has_expiry)
     }
 }
 
@@ -81,7 +74,7 @@ impl Update {
             Update::Add(add) => {
                 let kept = element.expires_at();
                 let keeps = kept > writer.now && writer.rules.broken(Mutant::AddKeepsExpiry);
-                let expiry = if keeps { Some(kept) } else { writer.expiry() };
+                let expiry = if keeps { Some(kept) } else { writer.expiry };
                 let mut change = element.removed_at(writer.now);
                 change.merge(&add.expiring_at(expiry));
                 State::Element(change)

@@ -20,8 +20,6 @@
 //! | Set element | A removal of all adds up to the end of the window, and a new add if the element was present | An add survives. |
 //! | Siblings | The old values, which replace those at the end of the window | The written value remains as a sibling. |
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use crdts::LWWReg;
 use xxhash_rust::xxh3::xxh3_64;
@@ -189,11 +187,10 @@ impl Restorer {
 
     fn copy_counter(self, state: &State, counter: &Counter) -> State {
         let (start, expiry) = (state.written_at(), state.expires_at());
-        let ttl = Duration::from_millis(expiry.ms().saturating_sub(start.ms()));
         let writer = Writer {
             actor: Actor::Origin(self.origin),
             now: start,
-            ttl: (expiry > Hlc::ZERO).then_some(ttl),
+            expiry: (expiry > Hlc::ZERO).then(|| expiry.max(start)),
             rules: Rules::default(),
         };
         let total = counter.total();

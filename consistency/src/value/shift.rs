@@ -74,7 +74,7 @@ mod tests {
         let writer = Writer {
             actor: Actor::Origin(dot(0).origin),
             now: Hlc::from_ms(time_ms),
-            ttl: TTL,
+            expiry: Hlc::from_ms(time_ms).expiry(TTL),
             rules: Rules::default(),
         };
         let add = Update::Add(Element::added(dot(0)));

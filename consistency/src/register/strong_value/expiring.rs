@@ -16,7 +16,7 @@ pub(super) fn change(
     let writer = Writer {
         actor: Actor::Strong,
         now: place.hlc,
-        ttl: operation.ttl,
+        expiry: place.hlc.expiry(operation.ttl),
         rules: place.rules,
     };
     if !writer.involves_expiry(before) {

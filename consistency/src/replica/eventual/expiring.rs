@@ -80,7 +80,7 @@ impl Replica {
         let writer = Writer {
             actor: Actor::Origin(dot.origin),
             now,
-            ttl: ttl_of(&self.topology, request),
+            expiry: now.expiry(ttl_of(&self.topology, request)),
             rules: self.rules,
         };
         if !writer.involves_expiry(before) {

@@ -20,7 +20,7 @@ fn add(row: &mut Option<State>, amount: i64) {
     let writer = Writer {
         actor: Actor::Origin(SELLER),
         now: Hlc(1),
-        ttl: None,
+        expiry: None,
         rules: Rules::default(),
     };
     let change = Update::Increment(amount).change(row.as_ref(), writer);
@@ -36,11 +36,12 @@ fn copy(row: &mut Option<State>, holds: ValueType, content: Copied, now_ms: u64,
         origin: SELLER,
         seq: now_ms,
     };
+    // The timestamp is not the first of its millisecond, as on a busy node.
     let change = copy.change(
         holds,
         row.as_ref(),
         dot,
-        Hlc::from_ms(now_ms),
+        Hlc(Hlc::from_ms(now_ms).0 + 3),
         Rules::default(),
     );
     merge(row, &change.unwrap());
@@ -135,7 +136,8 @@ fn copy_of_any_type_takes_the_hubs_expiry_time_and_changes_the_row() {
             let before = row.clone();
             copy(&mut row, holds, content.clone(), now_ms, expires_ms);
             let state = row.as_ref().unwrap();
-            assert_eq!(state.expires_at().ms(), expires_ms, "{holds:?} at {now_ms}");
+            let expected = Hlc::from_ms(expires_ms);
+            assert_eq!(state.expires_at(), expected, "{holds:?} at {now_ms}");
             assert!(
                 state.is_found(Hlc::from_ms(now_ms)) && before != row,
                 "{holds:?} at {now_ms}"

@@ -176,7 +176,7 @@ impl Counter {
         if !is_expired {
             self.total()?.checked_add(amount).ok_or(Overflow)?;
         }
-        let Some(expiry) = writer.expiry().filter(|_| !self.is_permanent()) else {
+        let Some(expiry) = writer.expiry.filter(|_| !self.is_permanent()) else {
             let totals = Counter::plus(self.totals(writer.actor), amount)?;
             let mut change = Counter::of(writer.actor, totals);
             if is_expired {

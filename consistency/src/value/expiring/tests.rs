@@ -28,7 +28,7 @@ fn writer(actor: u16, now_ms: u64, ttl_ms: u64) -> Writer {
             node => Actor::Origin(origin(node)),
         },
         now: Hlc::from_ms(now_ms),
-        ttl: (ttl_ms > 0).then(|| Duration::from_millis(ttl_ms)),
+        expiry: (ttl_ms > 0).then(|| Hlc::from_ms(now_ms + ttl_ms)),
         rules: Rules::default(),
     }
 }

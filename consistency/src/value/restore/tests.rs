@@ -148,17 +148,19 @@ fn restored_state_does_not_cancel_the_first_writes_of_a_new_keyspace() {
 
 #[test]
 fn restored_state_keeps_its_expiry_time_and_a_zero_or_overflowed_total() {
+    // A counter's expiry time comes from its last update, which may not be the first timestamp of its millisecond.
+    let expiry = Hlc(Hlc::from_ms(1050).0 + 3);
     let writer = Writer {
         actor: Actor::Origin(NODE),
         now: Hlc::from_ms(50),
-        ttl: Some(Duration::from_secs(1)),
+        expiry: Some(expiry),
         rules: Rules::default(),
     };
     for update in [Update::Increment(-3), Update::Add(Element::added(dot(9)))] {
         let state = update.change(None, writer).unwrap();
         let copy = restorer().copy(&state);
         assert!(copy.has_same_value(&state));
-        assert_eq!(copy.expires_at().ms(), 1050);
+        assert_eq!(copy.expires_at(), expiry);
     }
 
     let zero = State::Counter(Counter::of(Actor::Strong, (4, 4)));
@@ -180,7 +182,7 @@ fn restored_counter_does_not_revive_the_deleted_totals_of_a_site() {
     let writer = Writer {
         actor: Actor::Origin(NODE),
         now: Hlc::from_ms(50),
-        ttl: Some(Duration::from_secs(1)),
+        expiry: Some(Hlc::from_ms(1050)),
         rules: Rules::default(),
     };
     let update = Update::Increment(3).change(Some(&deleted), writer).unwrap();
