@@ -527,14 +527,18 @@ fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     run_on_nodes(root, scope, &mut command)
 }
 
-/// Runs the bad-day test, or a sample of it.
+/// Runs the bad-day test, or a sample of it. The harness forwards all traffic between up to nine nodes, so the whole test needs an
+/// optimized harness.
 fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let mut command = harness(root);
-    command.args(["bad-day", "--out", "target/jepsen-bad-day", "--replace"]);
+    let arguments = ["bad-day", "--out", "target/jepsen-bad-day", "--replace"];
     let Scope::Commit(rotation) = scope else {
-        return run_on_nodes(root, scope, &mut command);
+        let mut command = optimized_harness(root);
+        command.args(arguments);
+        command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
+        return run_optimized(root, &mut command);
     };
-    command.args([
+    let mut command = harness(root);
+    command.args(arguments).args([
         "--replicas",
         "1",
         "--conditions",
@@ -555,11 +559,7 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         ];
         return succeeds(harness(root).args(arguments).args(sample));
     }
-    let mut command = Command::new(target(root).join("release/hansa-jepsen"));
-    command.current_dir(root).args(arguments);
-    Ok(build_optimized(root, "hansa")?
-        && build_optimized(root, "hansa-jepsen")?
-        && succeeds(&mut command)?)
+    run_optimized(root, optimized_harness(root).args(arguments))
 }
 
 /// Runs all paths of the recovery test, with the binary that the `sink` gate built.
@@ -599,6 +599,13 @@ fn run_on_nodes(root: &Path, scope: Scope, command: &mut Command) -> anyhow::Res
     }
     command.arg("--bin").arg(target(root).join("release/hansa"));
     Ok(build_optimized(root, "hansa")? && succeeds(command)?)
+}
+
+/// Builds the optimized node and harness, and runs a command from [`optimized_harness`].
+fn run_optimized(root: &Path, command: &mut Command) -> anyhow::Result<bool> {
+    Ok(build_optimized(root, "hansa")?
+        && build_optimized(root, "hansa-jepsen")?
+        && succeeds(command)?)
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -769,6 +776,13 @@ fn cargo_test(root: &Path, scope: Scope) -> Command {
 /// Returns a command that runs `hansa-jepsen` in `root`.
 fn harness(root: &Path) -> Command {
     let mut command = Command::new(binary(root, "hansa-jepsen"));
+    command.current_dir(root);
+    command
+}
+
+/// The `release` build of the harness, which starts the node binary beside it.
+fn optimized_harness(root: &Path) -> Command {
+    let mut command = Command::new(target(root).join("release/hansa-jepsen"));
     command.current_dir(root);
     command
 }
