@@ -192,7 +192,7 @@ fn restored_counter_does_not_revive_the_deleted_totals_of_a_site() {
     for (state, total) in [(&live, 520), (&deleted, 0), (&expiring, 3), (&expired, 0)] {
         let restored = restorer().restored(state);
         assert_eq!(restored.is_found(Hlc::ZERO), total != 0);
-        assert_eq!(restored.expires_at().ms(), state.expires_at().ms());
+        assert_eq!(restored.expires_at(), state.expires_at());
         let uploaded = merged(&[&restored, &counter(site, 507)]);
         assert_eq!(uploaded.total(), Ok(total + 7));
     }
