@@ -6,10 +6,13 @@
 //! others out. While the node is *congested*, credit hardly grows and only half is refunded, so the running work shrinks.
 //!
 //! The node is congested if events wait for its driver, or if decisions take much longer than usual, which reveals the queues of its peers
-//! and disks. A decision is a write to a transaction's record, so it never waits for another transaction.
+//! and disks. A decision is a write to a transaction's record, so it never waits for another transaction. Decisions also limit
+//! the number of large transactions (`capacity/large.rs`).
 //!
 //! Waiting callers get equal shares of the units (self-clocked fair queueing; Golestani, 1994). A *light* caller, which has only a few
 //! units, does not wait at all while a reserve lasts.
+
+mod large;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -19,6 +22,7 @@ use hansa_consistency::key::KeyspaceId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::large::LargeTransactions;
 use super::admission::overloaded;
 use crate::driver::Caller;
 use crate::failure::Failure;
@@ -94,6 +98,7 @@ struct Scheduler {
     /// The running units, without those from the reserve.
     running: usize,
     reserved: usize,
+    large: LargeTransactions,
     callers: BTreeMap<Caller, CallerUnits>,
     /// The waiting transactions, by virtual time and then by arrival.
     queue: BTreeMap<(u64, u64), Waiter>,
@@ -199,6 +204,7 @@ impl Default for Scheduler {
             credit: CREDIT_MAX,
             running: 0,
             reserved: 0,
+            large: LargeTransactions::default(),
             callers: BTreeMap::new(),
             queue: BTreeMap::new(),
             arrivals: 0,
@@ -252,13 +258,14 @@ impl Scheduler {
     }
 
     fn has_capacity(&self, units: usize) -> bool {
-        self.running < TRANSACTION_UNITS_RUNNING_MIN
-            || (self.credit > 0 && self.running + units <= TRANSACTION_UNITS_RUNNING_MAX)
+        let fits = self.running + units <= TRANSACTION_UNITS_RUNNING_MAX && self.large.allow(units);
+        self.running < TRANSACTION_UNITS_RUNNING_MIN || (self.credit > 0 && fits)
     }
 
     fn start(&mut self, caller: Caller, units: usize) -> Grant {
         self.callers.entry(caller).or_default().running += units;
         self.running += units;
+        self.large.start(units);
         self.credit -= units as isize;
         Grant {
             caller,
@@ -274,6 +281,7 @@ impl Scheduler {
             return Vec::new();
         }
         self.running -= grant.units;
+        self.large.release(grant.units);
         let refund = match self.is_congested(now) {
             true => grant.units / 2,
             false => grant.units,
@@ -317,6 +325,7 @@ impl Scheduler {
             true => CONGESTED_GROWTH,
             false => GROWTH,
         };
+        self.large.expire_limit(now);
         let started = self.add_credit(growth);
         self.ticks += 1;
         if self.queue.is_empty() {
@@ -355,6 +364,7 @@ impl Scheduler {
     }
 
     fn note_decision(&mut self, now: Instant, keyspace: KeyspaceId, took: Duration) {
+        self.large.note_decision(now, keyspace, took);
         let (usual, prompt_at) = self.decision_times.entry(keyspace).or_insert((took, now));
         if took < *usual || now >= *prompt_at + DELAY_USUAL_AFTER {
             *usual = took;

@@ -11,28 +11,46 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The steps of a transaction in the model. Each uses the CPU, and then waits for a round trip.
 const STEPS: usize = 4;
 
+/// The position of the decision among them.
+const DECISION: usize = 2;
+
+/// The node whose CPU limits the transactions. A coordinator can measure only its own backlog.
+#[derive(Clone, Copy, PartialEq)]
+enum Bottleneck {
+    Coordinator,
+    Peer,
+}
+
 struct Transaction {
     grant: Grant,
     started: Instant,
+    step_sent: Instant,
     steps: usize,
 }
 
-/// The commits per second and the longest transaction in the second half of a run.
+/// The committed units per second, and the duration of transactions, in the second half of a run.
 struct Measured {
     rate: usize,
+    mean: Duration,
     longest: Duration,
 }
 
 /// Runs clients that each send one transaction after another to a node whose CPU finishes `speed` units per second.
-fn run(clients: usize, units: usize, speed: usize, round_trip: Duration) -> Measured {
+fn run(
+    clients: usize,
+    units: usize,
+    speed: usize,
+    round_trip: Duration,
+    bottleneck: Bottleneck,
+) -> Measured {
     let (mut scheduler, caller, begin) = (Scheduler::default(), Caller::fresh(), Instant::now());
     let (mut idle, mut receivers, mut grants) = (clients, Vec::new(), Vec::new());
     // The transactions that wait for the CPU since some time, and those that wait for a peer until some time.
     let mut cpu: VecDeque<(Instant, Transaction)> = VecDeque::new();
     let mut network: VecDeque<(Instant, Transaction)> = VecDeque::new();
-    let (mut budget, mut commits, mut longest) = (0, 0, Duration::ZERO);
+    let (mut budget, mut durations) = (0, Vec::new());
     let step_cost = units * 1000 / STEPS;
-    for ms in 0..20_000_u64 {
+    for ms in 0..40_000_u64 {
         let (now, mut started) = (begin + Duration::from_millis(ms), Started::new());
         for _ in 0..std::mem::take(&mut idle) {
             match scheduler.enter(caller, units, now + MINUTE * 60) {
@@ -44,6 +62,7 @@ fn run(clients: usize, units: usize, speed: usize, round_trip: Duration) -> Meas
             let transaction = Transaction {
                 grant,
                 started: now,
+                step_sent: now,
                 steps: 0,
             };
             cpu.push_back((now, transaction));
@@ -53,7 +72,7 @@ fn run(clients: usize, units: usize, speed: usize, round_trip: Duration) -> Meas
             && let Some((since, transaction)) = cpu.pop_front()
         {
             budget -= step_cost;
-            if now - since > TRANSACTION_BACKLOG_MAX {
+            if now - since > TRANSACTION_BACKLOG_MAX && bottleneck == Bottleneck::Coordinator {
                 scheduler.note_backlog(now, now - since);
             }
             network.push_back((now + round_trip, transaction));
@@ -61,16 +80,19 @@ fn run(clients: usize, units: usize, speed: usize, round_trip: Duration) -> Meas
         while network.front().is_some_and(|it| it.0 <= now)
             && let Some((_, mut transaction)) = network.pop_front()
         {
+            if transaction.steps == DECISION {
+                scheduler.note_decision(now, KeyspaceId(0), now - transaction.step_sent);
+            }
             transaction.steps += 1;
+            transaction.step_sent = now;
             if transaction.steps < STEPS {
                 cpu.push_back((now, transaction));
                 continue;
             }
             started.extend(scheduler.release(now, transaction.grant));
             idle += 1;
-            if ms >= 10_000 {
-                commits += 1;
-                longest = longest.max(now - transaction.started);
+            if ms >= 20_000 {
+                durations.push(now - transaction.started);
             }
         }
         if ms.is_multiple_of(10) {
@@ -79,8 +101,9 @@ fn run(clients: usize, units: usize, speed: usize, round_trip: Duration) -> Meas
         grants.extend(started.into_iter().map(|it| it.0));
     }
     Measured {
-        rate: commits / 10,
-        longest,
+        rate: durations.len() * units / 20,
+        mean: durations.iter().sum::<Duration>() / durations.len() as u32,
+        longest: durations.into_iter().max().unwrap(),
     }
 }
 
@@ -94,13 +117,61 @@ fn overload_neither_lowers_the_throughput_nor_makes_transactions_slow() {
         (4000, 3, 1000, 200),
         (240, 101, 10_000, 200),
     ] {
-        let measured = run(clients, units, speed, Duration::from_millis(round_trip_ms));
+        let round_trip = Duration::from_millis(round_trip_ms);
+        let measured = run(clients, units, speed, round_trip, Bottleneck::Coordinator);
         let (rate, longest) = (measured.rate, measured.longest);
-        let case =
-            format!("{units} units, speed {speed}, {round_trip_ms} ms: {rate}/s, {longest:?}");
-        assert!(rate * units >= speed * 4 / 5, "{case}");
+        let case = format!(
+            "{units} units, speed {speed}, {round_trip_ms} ms: {rate} units/s, {longest:?}"
+        );
+        assert!(rate >= speed * 4 / 5, "{case}");
         assert!(longest < Duration::from_secs(2), "{case}");
     }
+}
+
+#[test]
+fn large_transactions_do_not_queue_at_a_slow_peer() {
+    for (clients, units, speed, round_trip_ms) in [
+        (8, 150, 300, 100),
+        (12, 101, 300, 0),
+        (24, 101, 1000, 200),
+        (240, 101, 10_000, 200),
+        (16, 2000, 10_000, 200),
+    ] {
+        let round_trip = Duration::from_millis(round_trip_ms);
+        let Measured { rate, mean, .. } = run(clients, units, speed, round_trip, Bottleneck::Peer);
+        let case =
+            format!("{units} units, speed {speed}, {round_trip_ms} ms: {rate} units/s, {mean:?}");
+        assert!(rate >= speed * 4 / 5, "{case}");
+        assert!(mean < Duration::from_secs(2), "{case}");
+    }
+}
+
+#[test]
+fn a_distant_quorum_does_not_limit_large_transactions() {
+    let round_trip = Duration::from_millis(600);
+    for (clients, units) in [(240, 20), (24, 101), (8, 300)] {
+        let measured = run(clients, units, 10_000, round_trip, Bottleneck::Peer);
+        let possible = clients * units * 1000 / (600 * STEPS);
+        assert!(
+            measured.rate >= possible * 4 / 5,
+            "{units} units: {} units/s",
+            measured.rate
+        );
+    }
+}
+
+#[test]
+fn the_limit_on_large_transactions_spares_small_ones_and_ends_without_decisions() {
+    let (mut scheduler, begin, caller) = (Scheduler::default(), Instant::now(), Caller::fresh());
+    for _ in 0..2 {
+        scheduler.enter(caller, 150, begin + MINUTE).unwrap();
+    }
+    scheduler.note_decision(begin, KeyspaceId(0), Duration::from_secs(1));
+    scheduler.tick(begin + Duration::from_secs(1));
+    assert!(scheduler.enter(caller, 3, begin + MINUTE).is_ok());
+    let _large = scheduler.enter(caller, 150, begin + MINUTE).unwrap_err();
+    assert_eq!(scheduler.tick(begin + Duration::from_secs(9)).len(), 0);
+    assert_eq!(scheduler.tick(begin + Duration::from_secs(10)).len(), 1);
 }
 
 /// A scheduler without credit, and the grant that has used the credit up.
