@@ -9,8 +9,8 @@
 //! and disks. A decision is a write to a transaction's record, so it never waits for another transaction. Decisions also limit
 //! the number of large transactions (`capacity/large.rs`).
 //!
-//! Waiting callers get equal shares of the units (self-clocked fair queueing; Golestani, 1994). A *light* caller, which has only a few
-//! units, does not wait at all while a reserve lasts.
+//! Waiting callers get equal shares of the units (self-clocked fair queueing; Golestani, 1994). A transaction counts as fewer units if
+//! its turn would otherwise come too late. A *light* caller, which has only a few units, does not wait at all while a reserve lasts.
 
 mod large;
 
@@ -334,9 +334,29 @@ impl Scheduler {
             // The pace falls gradually, so that a short stall does not reject the whole queue.
             self.pace = self.dequeued.max(self.pace / 2).max(1);
             (self.ticks, self.dequeued) = (0, 0);
+            self.advance_waiters(now);
             self.reject_excess(now);
         }
         started
+    }
+
+    /// Moves each transaction forward to the position that it would get now, behind the earlier waiting transactions of its caller.
+    ///
+    /// While a transaction waits for its own units, every other caller can start as many. A transaction therefore counts at most as its
+    /// caller's share of the units that start in a quarter of its remaining time. Otherwise smaller transactions would overtake a large
+    /// transaction until its deadline, and again after each retry.
+    fn advance_waiters(&mut self, now: Instant) {
+        let callers = self.callers.values().filter(|it| it.waiting > 0).count();
+        let mut counted: BTreeMap<Caller, u64> = BTreeMap::new();
+        for ((time, arrival), waiter) in std::mem::take(&mut self.queue) {
+            let left = waiter.start_by.saturating_duration_since(now);
+            let sweeps = (left / 4).div_duration_f64(TICK * SWEEP_TICKS);
+            let share = (sweeps * self.pace as f64 / callers as f64) as usize;
+            let own = counted.entry(waiter.caller).or_default();
+            *own += waiter.units.min(share.max(1)) as u64;
+            let time = time.min(self.virtual_time + *own);
+            self.queue.insert((time, arrival), waiter);
+        }
     }
 
     /// Rejects the transactions that are expected to wait for more than half of their remaining time.
