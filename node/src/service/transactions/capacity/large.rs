@@ -29,7 +29,8 @@ pub(super) struct LargeTransactions {
     running: usize,
     running_units: usize,
     limit: Option<Limit>,
-    /// For each keyspace, the duration of a decision that does not queue behind large transactions.
+    /// For each keyspace, the duration of a decision that does not queue behind large transactions. The scheduler's usual duration
+    /// cannot replace it, because the scheduler accepts the first duration and any lasting delay, even if large transactions cause them.
     decision_times: BTreeMap<KeyspaceId, Duration>,
 }
 
