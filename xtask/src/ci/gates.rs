@@ -2,6 +2,7 @@
 //!
 //! To add a gate, add a [`Gate`] to [`GATES`]. A gate may write only to the target directory and to temporary directories.
 
+use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
@@ -532,10 +533,10 @@ fn dynamodb(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 fn bad_day(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     let arguments = ["bad-day", "--out", "target/jepsen-bad-day", "--replace"];
     let Scope::Commit(rotation) = scope else {
-        let mut command = optimized_harness(root);
-        command.args(arguments);
-        command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
-        return run_optimized(root, &mut command);
+        let sink = binary(root, "hansa-sink");
+        let sink_option = [OsStr::new("--sink-bin"), sink.as_os_str()];
+        let arguments = arguments.map(OsStr::new).into_iter().chain(sink_option);
+        return run_optimized(root, arguments);
     };
     let mut command = harness(root);
     command.args(arguments).args([
@@ -559,7 +560,7 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         ];
         return succeeds(harness(root).args(arguments).args(sample));
     }
-    run_optimized(root, optimized_harness(root).args(arguments))
+    run_optimized(root, arguments)
 }
 
 /// Runs all paths of the recovery test, with the binary that the `sink` gate built.
@@ -601,11 +602,16 @@ fn run_on_nodes(root: &Path, scope: Scope, command: &mut Command) -> anyhow::Res
     Ok(build_optimized(root, "hansa")? && succeeds(command)?)
 }
 
-/// Builds the optimized node and harness, and runs a command from [`optimized_harness`].
-fn run_optimized(root: &Path, command: &mut Command) -> anyhow::Result<bool> {
+/// Builds the optimized node and harness, and runs that harness in `root`. The harness starts the node binary from its own directory.
+fn run_optimized(
+    root: &Path,
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+) -> anyhow::Result<bool> {
+    let mut command = Command::new(target(root).join("release/hansa-jepsen"));
+    command.current_dir(root).args(arguments);
     Ok(build_optimized(root, "hansa")?
         && build_optimized(root, "hansa-jepsen")?
-        && succeeds(command)?)
+        && succeeds(&mut command)?)
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -776,13 +782,6 @@ fn cargo_test(root: &Path, scope: Scope) -> Command {
 /// Returns a command that runs `hansa-jepsen` in `root`.
 fn harness(root: &Path) -> Command {
     let mut command = Command::new(binary(root, "hansa-jepsen"));
-    command.current_dir(root);
-    command
-}
-
-/// The `release` build of the harness, which starts the node binary beside it.
-fn optimized_harness(root: &Path) -> Command {
-    let mut command = Command::new(target(root).join("release/hansa-jepsen"));
     command.current_dir(root);
     command
 }
