@@ -161,7 +161,8 @@ impl Candidate {
 
     /// Runs seeds until a checker detects the mutant. Returns `None` if the budget is exhausted.
     ///
-    /// A detection counts only if the same seed, shape and setting pass without the mutant.
+    /// A detection counts only if the same seed, shape and setting pass without the mutant. A seed that does not is printed, because
+    /// it shows a fault in the core or in a checker.
     #[must_use]
     pub fn catch(&self, budget: u64) -> Option<Caught> {
         let broken = self.clone();
@@ -175,15 +176,16 @@ impl Candidate {
             let mut also: Vec<String> = properties.filter(|other| *other != by).collect();
             also.dedup();
             let control = self.run_under(Rules::default(), seed, None, |_| {}).0;
-            if control.violations.is_empty() {
-                let after = seed;
+            let Some((property, what)) = control.violations.first() else {
                 return Some(Caught {
-                    after,
+                    after: seed,
                     seed,
                     by,
                     also,
                 });
-            }
+            };
+            let (name, what) = (&self.name, what.lines().next().unwrap_or_default());
+            eprintln!("seed {seed} of {name} violates {property} without the mutant: {what}");
         }
         None
     }

@@ -44,7 +44,7 @@ fn violation(world: &World, node: &Node) -> Option<String> {
     };
     let is_rejected = |shard: &ShardId| {
         let stream = replica.resolved_times(now, shard.keyspace, ChangeLevel::Eventual);
-        stream.is_err_and(|it| it.reason == Reason::Damaged)
+        stream.is_err_and(|it| it.reason == Reason::KeyspaceLost)
     };
     let reported = replica.unrecoverable_shards();
     (reported != expected || !expected.iter().all(is_rejected)).then(|| {

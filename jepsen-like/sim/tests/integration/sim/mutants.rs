@@ -101,6 +101,7 @@ fn selected_core_mutants_are_detected_within_60_runs() {
         Mutant::RetryTakenElsewhere,
         Mutant::SessionServedUncovered,
         Mutant::GroupSharesDot,
+        Mutant::LostKeyspaceServed,
     ] {
         assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
     }
