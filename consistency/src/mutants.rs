@@ -1365,6 +1365,10 @@ rules! {
     ExpiriesPassHorizon: Script("a_stream_reports_the_expiries_beyond_a_full_index");
     /// A feed renews its index of expiry times from a scan alone, and omits the expiries of the rows that were written during the scan.
     RenewalOmitsChanges: Script("a_stream_reports_the_expiry_of_a_row_written_during_a_renewal");
+    /// Intents time out as soon on a slow link as on a fast link, so that recoveries compete with live coordinators.
+    SlowLinkRecovered: Stories("contended");
+    /// A transaction that has run out of time on a slow link starts again at the end of its rows' queues.
+    RetryLosesPlace: Stories("contended");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

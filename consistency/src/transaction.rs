@@ -39,6 +39,7 @@
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
 //! | `contention.rs` | Keeping a turn for a function's next run |
+//! | `places.rs` | Keeping a priority for a retry on a slow link |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
 //! | `items.rs` | The conditions and changes of the `Transact` API |
@@ -48,6 +49,7 @@ mod completion;
 mod contention;
 mod coordinator;
 mod items;
+mod places;
 mod process;
 mod queue;
 mod record;

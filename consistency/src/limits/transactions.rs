@@ -55,6 +55,12 @@ pub(crate) const CLAIM_MS: u64 = 2000;
 /// intents within about five round trips.
 pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
 
+/// Round trips to a quorum for which an acceptor holds the intent of a small transaction, if they take longer than that timeout.
+pub(crate) const INTENT_TIMEOUT_TRIPS: u32 = 8;
+
+/// Milliseconds that those round trips add to the timeout at most. It bounds the time for which a crashed coordinator's rows stay locked.
+pub(crate) const INTENT_EXTENSION_MS_MAX: u64 = 6000;
+
 /// The timeout in milliseconds for a group that takes turns with other nodes. Its finish should wait for the node's next turn.
 pub(crate) const INTENT_TIMEOUT_MS_HOT: u64 = 2900;
 

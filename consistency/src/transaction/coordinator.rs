@@ -26,6 +26,7 @@ use self::errors::out_of_time;
 use self::plan::Plan;
 use self::reader::Reader;
 use super::contention::{CLAIM_RENEWAL, Claims};
+use super::places::Place;
 use super::queue::{Group, Ticket};
 use super::record::TransactionRecord;
 use super::steps::Steps;
@@ -36,6 +37,8 @@ use super::{
 };
 use crate::clock::Hlc;
 use crate::key::Row;
+use crate::limits::transactions::CLAIM_MS;
+use crate::mutants::Mutant;
 use crate::request::Applied;
 use crate::unstable::Refusal;
 
@@ -52,6 +55,9 @@ const OPEN_ATTEMPTS: u32 = 4;
 /// The time for which the rows that a group has waited for count as contended.
 const CONTENTION_LASTS: Duration = Duration::from_millis(500);
 
+/// With longer round trips, a deadline allows few attempts, and a claim expires soon after a withdrawal would arrive.
+const SLOW_TRIP: Duration = Duration::from_millis(CLAIM_MS / 5);
+
 /// The locked rows that a coordinator watches while it waits.
 const TURNS_MAX: usize = 16;
 
@@ -61,7 +67,8 @@ pub async fn coordinate<M: Member>(
     mut group: Group<M>,
     ids: &mut AttemptIds,
 ) -> Ended<M> {
-    let claims = group.inherited.take();
+    let (claims, place) = (group.inherited.take(), group.take_place());
+    let inherited = claims.as_ref().map(|it| it.priority);
     let mut coordinator = Coordinator {
         reader: Reader::new(Steps::new(host, Duration::ZERO)),
         ids,
@@ -70,7 +77,7 @@ pub async fn coordinate<M: Member>(
         replayed: Vec::new(),
         ended: Vec::new(),
         own_record: None,
-        priority: claims.as_ref().map(|it| it.priority),
+        priority: inherited.or(place.map(|it| it.priority)),
         turns: Vec::new(),
         awaited: BTreeSet::new(),
         missed_turns: 0,
@@ -88,8 +95,11 @@ pub async fn coordinate<M: Member>(
             coordinator.pass_on_hot_rows(&plan);
             coordinator.reply_to_all(plan).await;
         }
-        Ok(None) => {}
-        Err(refusal) => coordinator.dismiss(|_| Some(refusal.clone())),
+        Ok(None) => coordinator.pass_on_place(place),
+        Err(refusal) => {
+            coordinator.dismiss(|_| Some(refusal.clone()));
+            coordinator.pass_on_place(place);
+        }
     }
     coordinator.reply_with_etags().await;
     coordinator.cleanup.is_contended = !coordinator.awaited.is_empty();
@@ -270,6 +280,20 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         });
         let rows = hot.map(|it| it.row.clone()).take(TURNS_MAX).collect();
         self.group.pass_on(rows, self.reader.steps.host.now());
+    }
+
+    /// Leaves the priority of a failed group to the node's next group, if the link is slow. `inherited` is the place that it has taken.
+    fn pass_on_place(&mut self, inherited: Option<Place>) {
+        let steps = &self.reader.steps;
+        let is_kept = steps.trip_time >= SLOW_TRIP && !steps.broken(Mutant::RetryLosesPlace);
+        let Some(priority) = self.priority.filter(|_| is_kept) else {
+            return;
+        };
+        let failures = inherited.map_or(0, |it| it.failures) + 1;
+        let place = Place { priority, failures };
+        self.group.keep_place(place, &self.awaited);
+        // The ballots of a withdrawal would also delay the prepares of other nodes by up to two round trips.
+        self.cleanup.claims = None;
     }
 
     /// Adds the calls that have joined the group.

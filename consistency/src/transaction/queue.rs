@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
+use super::places::{KeptPlaces, Place};
 use super::{Call, Member, Quorums};
 use crate::key::Row;
 use crate::limits::transactions::{
@@ -59,6 +60,7 @@ struct State<M> {
     hot: BTreeMap<Row, Arc<HotRows>>,
     /// The queue's count of the memory of hot rows.
     hot_bytes: Arc<AtomicUsize>,
+    places: KeptPlaces,
     /// Whether a waiting call may have become free to start.
     has_changed: bool,
 }
@@ -232,6 +234,7 @@ impl<M> Lane<M> {
             held: BTreeMap::new(),
             hot: BTreeMap::new(),
             hot_bytes,
+            places: KeptPlaces::default(),
             has_changed: false,
         })))
     }
@@ -387,6 +390,19 @@ impl<M> Group<M> {
             return;
         }
         lock(&self.lane.0).insert_hot(&rows, at);
+    }
+
+    /// Takes the place that a failed group has left on a row of this group.
+    pub(super) fn take_place(&mut self) -> Option<Place> {
+        lock(&self.lane.0).places.take(&self.held)
+    }
+
+    /// Leaves a place to the next group that writes one of this group's rows, if possible one of the `awaited` rows.
+    pub(super) fn keep_place(&mut self, place: Place, awaited: &BTreeSet<Row>) {
+        let contended = self.held.iter().find(|it| awaited.contains(it));
+        if let Some(row) = contended.or(self.held.first()) {
+            lock(&self.lane.0).places.keep(row, place);
+        }
     }
 
     /// Takes the hot rows that were written together with a row of the first call, unless an earlier call waits for them.

@@ -3,10 +3,7 @@
 //! The intent no longer blocks anything, and the next transaction is preparing the row in another region. A ballot for the finish would
 //! compete with that prepare, and make it take three round trips. The finish therefore joins this node's next batch for the row.
 
-use std::time::Duration;
-
 use crate::key::Row;
-use crate::limits::transactions::FINISH_MARGIN_MS;
 use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
@@ -25,10 +22,9 @@ impl Replica {
         else {
             return false;
         };
-        let Some(timeout) = self.strong.intents.timeout_if_contended(row, *id) else {
+        let Some(until) = self.strong.intents.finish_by_if_contended(row, *id) else {
             return false;
         };
-        let until = timeout.saturating_sub(Duration::from_millis(FINISH_MARGIN_MS));
         if turn.now.monotonic >= until
             || self.strong.deferred.contains_key(row)
             || !self.is_harmless(turn, row, *id)

@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{
-    INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS,
-    INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS, INTENT_STAGGER_MS,
+    FINISH_MARGIN_MS, INTENT_DEFERRAL_MS_MAX, INTENT_EXTENSION_MS_MAX, INTENT_REPEAT_MS,
+    INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS, INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS,
+    INTENT_STAGGER_MS, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_TRIPS,
 };
 use crate::mutants::{Mutant, Rules};
 use crate::register::StrongValue;
@@ -54,6 +55,8 @@ struct HeldIntent {
     id: TransactionId,
     record: Row,
     timeout: Duration,
+    /// The time that a slow link adds to the timeout.
+    extension: Duration,
     /// When the intent was accepted, or last reported.
     since: Duration,
     /// The time of the row's latest ballot that counted as work on the attempt, or zero.
@@ -76,7 +79,7 @@ impl HeldIntent {
     /// When the intent times out, if a node last worked on any row of its attempt at `active_at`.
     fn due_at(&self, active_at: Duration) -> Duration {
         let latest = self.since + Duration::from_millis(INTENT_DEFERRAL_MS_MAX);
-        active_at.clamp(self.since, latest) + self.timeout
+        active_at.clamp(self.since, latest) + self.timeout + self.extension
     }
 
     /// When this node starts a recovery, if `ahead` voters go first.
@@ -160,11 +163,13 @@ impl HeldIntents {
         Vec::new()
     }
 
-    /// When an intent times out, if other requests wait for its row and its attempt has not been reported.
-    pub(super) fn timeout_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
+    /// The latest time at which an intent's finish can start, if other requests wait for its row and its attempt has not been reported.
+    pub(super) fn finish_by_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
         let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
         let is_first_wait = held.timeout < Duration::from_millis(INTENT_REPEAT_MS);
-        (held.is_contended && is_first_wait).then_some(held.since + held.timeout)
+        let margin = Duration::from_millis(FINISH_MARGIN_MS) + held.extension / 3;
+        let timeout_at = held.since + held.timeout + held.extension;
+        (held.is_contended && is_first_wait).then_some(timeout_at.saturating_sub(margin))
     }
 
     /// The rows in a range that have intents.
@@ -214,6 +219,7 @@ impl Replica {
                 id: owner.tag.id,
                 record: owner.record.clone(),
                 timeout: Duration::from_millis(owner.timeout_ms.into()),
+                extension: self.intent_extension(now, row.shard()),
                 since: now,
                 active_at: Duration::ZERO,
                 counts_ballots: false,
@@ -241,6 +247,16 @@ impl Replica {
         }
         self.strong.intents.rows.insert(row.clone(), held);
         self.schedule_intent_search(now);
+    }
+
+    /// The further time that a live coordinator needs to remove its intents if the shard's quorum is far away.
+    fn intent_extension(&self, now: Duration, shard: ShardId) -> Duration {
+        if self.rules.broken(Mutant::SlowLinkRecovered) {
+            return Duration::ZERO;
+        }
+        let needed = self.quorum_round_trip(now, shard) * INTENT_TIMEOUT_TRIPS;
+        let missing = needed.saturating_sub(Duration::from_millis(INTENT_TIMEOUT_MS));
+        missing.min(Duration::from_millis(INTENT_EXTENSION_MS_MAX))
     }
 
     fn schedule_intent_search(&mut self, now: Duration) {

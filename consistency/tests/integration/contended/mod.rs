@@ -9,10 +9,11 @@
 //! several nodes in its own proposals.
 //!
 //! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows, and
-//! `unsettled.rs` tests the recovery of many writes on slow nodes.
+//! `slow_link.rs` tests them with long round trips. `unsettled.rs` tests the recovery of many writes on slow nodes.
 
 mod overload;
 mod sale;
+mod slow_link;
 mod unsettled;
 
 use std::time::Duration;

@@ -47,6 +47,8 @@ pub(crate) struct Post {
     pub(crate) inlet: Option<Inlet>,
     /// If set, receives a copy of every message between two nodes, in the order of sending.
     pub(crate) recorded: Option<Vec<Mail>>,
+    /// For pairs of sender and receiver, the delay of their messages beyond the usual latency.
+    pub(crate) slow_links: BTreeMap<(NodeId, NodeId), Duration>,
     /// If set, delays the messages between two nodes beyond their latency.
     pub(crate) overload: Option<Overload>,
     /// The time that a node needs for each message from another node. Further messages wait, so their delay grows with the load.
@@ -141,6 +143,8 @@ impl Post {
             self.held.push(mail);
             return;
         }
+        let delay = self.slow_links.get(&(mail.envelope.from, mail.to));
+        let latency = latency + delay.copied().unwrap_or_default();
         let inlet = self.inlet.as_mut().filter(|it| it.carries(&mail));
         let mut left = inlet.map_or(now, |it| it.carry(now, &mail.envelope.message));
         if !near && !self.service_time.is_zero() {
