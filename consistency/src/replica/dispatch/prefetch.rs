@@ -78,6 +78,12 @@ impl Replica {
             }
             Command::Scan(scan) => self.prefetch_scan(now, request, scan, reads),
             command => {
+                if let Some(dot) = self.entry_to_ship_again(request) {
+                    reads.get(
+                        Family::Log,
+                        &layout::entry(command.shard(), dot.origin, dot.seq),
+                    );
+                }
                 for row in command.parts().iter().filter_map(Command::row) {
                     match request.level {
                         Level::Strong => self.prefetch_register(row, reads),

@@ -432,6 +432,19 @@ impl Replica {
         Ok(true)
     }
 
+    /// The log entry that a retry of this write would ship again, because it waits for other regions.
+    pub(crate) fn entry_to_ship_again(&self, request: &Request) -> Option<Dot> {
+        let id = request.request_id.filter(|_| request.ack_regions > 0)?;
+        match self
+            .eventual
+            .recent
+            .status_of(id, request.command.row()?, Hlc::ZERO)
+        {
+            RetryStatus::Here(dot, ..) => Some(dot),
+            _ => None,
+        }
+    }
+
     /// Returns the entry and the reply of a repeated request, even if it is not marked as a retry. Fails if the outcome is
     /// not known, so that no request is executed twice.
     fn recall(

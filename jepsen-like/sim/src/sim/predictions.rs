@@ -26,12 +26,6 @@ fn is_excused(event: &str, family: Family) -> bool {
     match (event, family) {
         // Recording a conflict reads the newest records of the conflict log, which were written recently.
         (_, Family::Ledger) => true,
-        // A retry of a write reads the log entry of the first attempt, which is recent.
-        (
-            "put" | "delete" | "replace" | "increment" | "add_element" | "remove_element"
-            | "add_item" | "atomic" | "forward",
-            Family::Log,
-        ) => true,
         // Stored format 1 recovers votes and ends logs with these messages. A heartbeat can carry a roster.
         ("readmit" | "handover" | "roster", _) | ("heartbeat", Family::Log | Family::Data) => true,
         // A new configuration or a seal is rare. It restarts the operations in progress, or applies the end of a log.
