@@ -1369,6 +1369,12 @@ rules! {
     SlowLinkRecovered: Stories("contended");
     /// A transaction that has run out of time on a slow link starts again at the end of its rows' queues.
     RetryLosesPlace: Stories("contended");
+    /// A strong write that has run out of time behind transactions on a slow link starts again at the end of its row's queue.
+    WriteLosesPlace: Stories("contended");
+    /// Claims expire as soon on a slow link as on a fast link, so that younger requests pass a waiting request.
+    SlowClaimExpires: Stories("contended");
+    /// The nodes that wait for a row on a slow link propose their own steps, so that their ballots compete.
+    ClaimedRowLosesOwner: Stories("contended");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -39,7 +39,8 @@
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
 //! | `contention.rs` | Keeping a turn for a function's next run |
-//! | `places.rs` | Keeping a priority for a retry on a slow link |
+//! | `link.rs` | The timeouts that grow on a slow link |
+//! | `priorities.rs` | Keeping a priority for a retry on a slow link |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
 //! | `items.rs` | The conditions and changes of the `Transact` API |
@@ -49,7 +50,8 @@ mod completion;
 mod contention;
 mod coordinator;
 mod items;
-mod places;
+mod link;
+mod priorities;
 mod process;
 mod queue;
 mod record;
@@ -82,6 +84,8 @@ pub use completion::{Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
 pub use coordinator::coordinate;
 pub use items::{Condition, Item, ItemChange, evaluate};
+pub use link::LinkDelay;
+pub(crate) use priorities::{KeptPriorities, KeptPriority};
 pub use process::{ManualMember, ManualQueue, Next, Process};
 pub use queue::{Group, Queue, Queued, Ticket};
 
@@ -192,6 +196,8 @@ pub struct Call {
     pub keyspaces: BTreeMap<KeyspaceId, KeyspaceFacts>,
     /// The quorums of those keyspaces, which [`Call::describe`] sets. They select the call's lane in the queue.
     pub quorums: Quorums,
+    /// The delay to the farthest of those quorums, which [`Call::measure_link`] sets.
+    pub link: LinkDelay,
     /// Whether the cluster writes stored format 5, which groups and separate deciding records need.
     pub has_format_5: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
@@ -223,6 +229,7 @@ impl Call {
             function: None,
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
+            link: LinkDelay::default(),
             has_format_5: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,

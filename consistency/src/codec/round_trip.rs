@@ -102,7 +102,7 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         "kind of range query" => out.u8(random.below(3) as u8),
         // Bit 3 announces the context of the rows that a report omits.
         "obstacle and flags" => out.u8((random.below(5) | (random.below(2) << 3)) as u8),
-        "action" => out.u8(random.below(14) as u8),
+        "action" => out.u8(random.below(15) as u8),
         // Bit 32 is the flag for the locks of a strong value.
         "strong version and flags" => out.number(roll | random.below(2) << 32),
         // The tag that selects the kind of item in a counter's state.

@@ -51,6 +51,12 @@ pub(crate) const CLAIMS_MAX: usize = 32;
 /// Milliseconds for which a claim lasts. A waiting request renews its claim sooner, and a crashed one delays others by this long.
 pub(crate) const CLAIM_MS: u64 = 2000;
 
+/// Round trips for which a transaction on a slow link waits before it renews its claims. This covers the turns of two other nodes.
+pub(crate) const CLAIM_RENEWAL_TRIPS: u32 = 5;
+
+/// Round trips for which a claim lasts on a slow link. Besides that wait, they cover the claim's reply, an abort and the renewal.
+pub(crate) const CLAIM_TRIPS: u32 = 12;
+
 /// Milliseconds for which an acceptor holds the intent of a small transaction before it starts recovery. A live coordinator removes its
 /// intents within about five round trips.
 pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
@@ -58,8 +64,11 @@ pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
 /// Round trips to a quorum for which an acceptor holds the intent of a small transaction, if they take longer than that timeout.
 pub(crate) const INTENT_TIMEOUT_TRIPS: u32 = 8;
 
-/// Milliseconds that those round trips add to the timeout at most. It bounds the time for which a crashed coordinator's rows stay locked.
-pub(crate) const INTENT_EXTENSION_MS_MAX: u64 = 6000;
+/// Milliseconds of a round trip to a quorum above which the link counts as slow, because those round trips exceed that timeout.
+pub(crate) const SLOW_TRIP_MS: u64 = INTENT_TIMEOUT_MS / INTENT_TIMEOUT_TRIPS as u64;
+
+/// Milliseconds of a round trip beyond which the timeouts stop growing. The intents and claims of a crashed node block rows until they end.
+pub(crate) const SLOW_TRIP_MS_MAX: u64 = 1000;
 
 /// The timeout in milliseconds for a group that takes turns with other nodes. Its finish should wait for the node's next turn.
 pub(crate) const INTENT_TIMEOUT_MS_HOT: u64 = 2900;

@@ -198,6 +198,16 @@ impl IntentStep {
         matches!(self, IntentStep::Prepare(it) if !it.versions.is_empty() || it.owner.rows.contains(&it.owner.record))
     }
 
+    /// Whether the step can leave a claim on its row.
+    pub(crate) fn may_claim(&self) -> bool {
+        matches!(
+            self,
+            IntentStep::Prepare(_)
+                | IntentStep::Claim(_)
+                | IntentStep::Finish { claim: Some(_), .. }
+        )
+    }
+
     /// The largest value that a prepare writes.
     pub fn value(&self) -> Option<&Bytes> {
         match self {

@@ -19,6 +19,9 @@ const PRIORITY_TAG: u8 = 11;
 /// Precedes the action of an operation that keeps the expiry, from stored format 5 on.
 const KEEPS_TTL_TAG: u8 = 13;
 
+/// Precedes the extension of an operation's claim, from stored format 5 on.
+const CLAIM_EXTENSION_TAG: u8 = 14;
+
 /// The action of a strong operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
@@ -84,6 +87,8 @@ pub struct Operation {
     pub keeps_ttl: bool,
     /// The rank of a request that has already met the lock of a transaction.
     pub priority: Option<Priority>,
+    /// The milliseconds by which a claim of this operation lasts longer than usual, because its node has a slow link.
+    pub claim_extension_ms: u16,
 }
 
 impl Operation {
@@ -96,6 +101,7 @@ impl Operation {
             ttl: None,
             keeps_ttl: false,
             priority: None,
+            claim_extension_ms: 0,
         }
     }
 }
@@ -227,6 +233,10 @@ impl Encode for Operation {
             out.u8(PRIORITY_TAG);
             out.put(priority);
         }
+        if self.claim_extension_ms > 0 {
+            out.u8(CLAIM_EXTENSION_TAG);
+            out.number(self.claim_extension_ms.into());
+        }
         if self.keeps_ttl {
             out.u8(KEEPS_TTL_TAG);
         }
@@ -239,6 +249,10 @@ impl Encode for Operation {
         let (priority, tag) = match input.u8("action")? {
             PRIORITY_TAG => (Some(input.get()?), input.u8("action")?),
             tag => (None, tag),
+        };
+        let (claim_extension_ms, tag) = match tag {
+            CLAIM_EXTENSION_TAG => (input.small("claim extension")?, input.u8("action")?),
+            tag => (0, tag),
         };
         let (keeps_ttl, action) = match tag {
             KEEPS_TTL_TAG => (true, input.get()?),
@@ -253,6 +267,7 @@ impl Encode for Operation {
             keeps_ttl,
             action,
             priority,
+            claim_extension_ms,
         })
     }
 }

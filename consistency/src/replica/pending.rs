@@ -87,6 +87,8 @@ pub(crate) struct Job {
     pub(crate) loss_mark: Option<Hlc>,
     /// The rank of a strong request that has met the lock of a transaction.
     pub(crate) priority: Option<Priority>,
+    /// The milliseconds that a slow link adds to the claim of the request's next operation.
+    pub(crate) claim_extension_ms: u16,
     /// Whether the reply contains rows that an earlier step has read. Their writes may not be durable yet.
     pub(crate) has_earlier_reads: bool,
     /// Whether the job's deadline timer is set, and its client can cancel it.
@@ -135,6 +137,7 @@ impl Replica {
             entry: None,
             forward_at: None,
             priority: None,
+            claim_extension_ms: 0,
             has_earlier_reads: false,
             is_watched: false,
             parts: Vec::new(),

@@ -74,7 +74,7 @@
 //! 11. `reach.rs`: quorum reachability, timeouts and early errors.
 //! 12. `stored.rs`: the stored records of accepted values and their request IDs.
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
-//! 14. `intents.rs` and `deferred.rs`: the locks of transactions.
+//! 14. `intents.rs`, `claims.rs`, `links.rs` and `deferred.rs`: the locks of transactions.
 //! 15. `ranges.rs`: strong scans and index queries.
 //! 16. `regional.rs`: keyspaces in which each region has its own quorums.
 //! 17. `barrier.rs`: the writes that are in progress when a unique index is created.
@@ -82,6 +82,7 @@
 pub(super) mod acceptor;
 pub(super) mod answer;
 mod barrier;
+mod claims;
 pub(super) mod combining;
 pub(super) mod coordinator;
 mod deferred;
@@ -91,6 +92,7 @@ pub(super) mod group;
 mod intents;
 pub(super) mod kept;
 mod late_batches;
+mod links;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod publish;
@@ -106,6 +108,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::key::{RegionId, Row, ShardId};
+use crate::transaction::KeptPriorities;
 use crate::version::Ballot;
 
 use super::pending::JobId;
@@ -127,6 +130,8 @@ pub(super) struct StrongState {
     ranges: ranges::RangeReads,
     unsettled: recovery::Unsettled,
     intents: intents::HeldIntents,
+    /// The priorities of the writes that wait for a transaction on a slow link, or have run out of time there.
+    kept_priorities: KeptPriorities,
     /// The finish that waits for the next batch of each row.
     deferred: BTreeMap<Row, JobId>,
     settling: barrier::Settling,

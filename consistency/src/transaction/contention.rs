@@ -8,13 +8,10 @@ use std::time::Duration;
 use super::steps::Steps;
 use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
-use crate::limits::transactions::{CLAIM_MS, RESERVED_RUN_MS_MAX};
+use crate::limits::transactions::RESERVED_RUN_MS_MAX;
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 const RERUN_WITHIN: Duration = Duration::from_millis(250);
-
-/// The time after which a waiting transaction renews its claims.
-pub(super) const CLAIM_RENEWAL: Duration = Duration::from_millis(CLAIM_MS / 2);
 
 /// A run that takes this long would miss [`RERUN_WITHIN`], so its function reserves its rows at its first failure.
 const SLOW_RUN: Duration = Duration::from_millis(100);
@@ -185,12 +182,12 @@ impl<H: Host> Steps<'_, H> {
     pub(super) async fn await_rerun(&mut self, offer: Offer) -> bool {
         let until = self.host.now() + offer.within;
         // The claims are already a few round trips old.
-        let mut renew_at = self.host.now() + CLAIM_RENEWAL / 2;
+        let mut renew_at = self.host.now() + self.link.claim_renewal() / 2;
         while renew_at < until && offer.is_open() {
             self.host
                 .sleep(renew_at.saturating_sub(self.host.now()))
                 .await;
-            renew_at = self.host.now() + CLAIM_RENEWAL;
+            renew_at = self.host.now() + self.link.claim_renewal();
             let Claims { priority, rows } = &offer.claims;
             if offer.is_open() && self.each(rows, IntentStep::Claim(*priority)).await.is_err() {
                 return !offer.revoke();

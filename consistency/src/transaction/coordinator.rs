@@ -25,8 +25,8 @@ use bytes::Bytes;
 use self::errors::out_of_time;
 use self::plan::Plan;
 use self::reader::Reader;
-use super::contention::{CLAIM_RENEWAL, Claims};
-use super::places::Place;
+use super::contention::Claims;
+use super::priorities::KeptPriority;
 use super::queue::{Group, Ticket};
 use super::record::TransactionRecord;
 use super::steps::Steps;
@@ -37,7 +37,6 @@ use super::{
 };
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::limits::transactions::CLAIM_MS;
 use crate::mutants::Mutant;
 use crate::request::Applied;
 use crate::unstable::Refusal;
@@ -55,9 +54,6 @@ const OPEN_ATTEMPTS: u32 = 4;
 /// The time for which the rows that a group has waited for count as contended.
 const CONTENTION_LASTS: Duration = Duration::from_millis(500);
 
-/// With longer round trips, a deadline allows few attempts, and a claim expires soon after a withdrawal would arrive.
-const SLOW_TRIP: Duration = Duration::from_millis(CLAIM_MS / 5);
-
 /// The locked rows that a coordinator watches while it waits.
 const TURNS_MAX: usize = 16;
 
@@ -67,7 +63,7 @@ pub async fn coordinate<M: Member>(
     mut group: Group<M>,
     ids: &mut AttemptIds,
 ) -> Ended<M> {
-    let (claims, place) = (group.inherited.take(), group.take_place());
+    let (claims, kept) = (group.inherited.take(), group.take_priority());
     let inherited = claims.as_ref().map(|it| it.priority);
     let mut coordinator = Coordinator {
         reader: Reader::new(Steps::new(host, Duration::ZERO)),
@@ -77,9 +73,10 @@ pub async fn coordinate<M: Member>(
         replayed: Vec::new(),
         ended: Vec::new(),
         own_record: None,
-        priority: inherited.or(place.map(|it| it.priority)),
+        priority: inherited.or(kept.map(|it| it.priority)),
         turns: Vec::new(),
         awaited: BTreeSet::new(),
+        was_behind: false,
         missed_turns: 0,
         attempts: 0,
         doubts: 0,
@@ -95,10 +92,10 @@ pub async fn coordinate<M: Member>(
             coordinator.pass_on_hot_rows(&plan);
             coordinator.reply_to_all(plan).await;
         }
-        Ok(None) => coordinator.pass_on_place(place),
+        Ok(None) => coordinator.pass_on_priority(kept),
         Err(refusal) => {
             coordinator.dismiss(|_| Some(refusal.clone()));
-            coordinator.pass_on_place(place);
+            coordinator.pass_on_priority(kept);
         }
     }
     coordinator.reply_with_etags().await;
@@ -126,6 +123,8 @@ struct Coordinator<'a, H, M> {
     turns: Vec<Turn>,
     /// All rows whose turn the group has waited for.
     awaited: BTreeSet<Row>,
+    /// Whether the group has found the claim of an older transaction on one of its rows.
+    was_behind: bool,
     /// The number of waits that ended before the predicted turn.
     missed_turns: u32,
     attempts: u32,
@@ -205,7 +204,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             let now = self.steps().host.now();
             let needs_claims = validations >= VALIDATIONS_UNCLAIMED
                 && self.attempts == 0
-                && claimed_at.is_none_or(|it| now > it + CLAIM_RENEWAL);
+                && claimed_at.is_none_or(|it| now > it + self.steps().link.claim_renewal());
             if self.pause_for_turn().await {
                 continue;
             } else if needs_claims {
@@ -225,6 +224,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     fn note_answer(&mut self, row: &Row, answer: &IntentAnswer) {
         if let Some(turn) = Turn::of(row, answer) {
             self.contended.insert(row.clone());
+            self.was_behind |= turn.groups > 0;
             if self.turns.len() < TURNS_MAX {
                 self.turns.push(turn);
             }
@@ -264,9 +264,10 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         was_locked
     }
 
-    /// Whether several calls have waited for another node, so that further calls are likely to follow.
+    /// Whether several calls have waited for another node, so that further calls are likely to follow. On a slow link, one call is enough,
+    /// because a rejected attempt takes much of a deadline.
     fn takes_turns(&self) -> bool {
-        self.members.len() > 1 && !self.awaited.is_empty()
+        (self.members.len() > 1 || self.reader.steps.link.is_slow()) && !self.awaited.is_empty()
     }
 
     /// Tells the node's next group which rows other nodes are competing for.
@@ -282,17 +283,20 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         self.group.pass_on(rows, self.reader.steps.host.now());
     }
 
-    /// Leaves the priority of a failed group to the node's next group, if the link is slow. `inherited` is the place that it has taken.
-    fn pass_on_place(&mut self, inherited: Option<Place>) {
+    /// Leaves the priority of a failed group to the node's next group, if the link is slow. `inherited` is the priority that it has taken.
+    fn pass_on_priority(&mut self, inherited: Option<KeptPriority>) {
         let steps = &self.reader.steps;
-        let is_kept = steps.trip_time >= SLOW_TRIP && !steps.broken(Mutant::RetryLosesPlace);
+        let is_kept = steps.link.is_slow() && !steps.broken(Mutant::RetryLosesPlace);
         let Some(priority) = self.priority.filter(|_| is_kept) else {
             return;
         };
-        let failures = inherited.map_or(0, |it| it.failures) + 1;
-        let place = Place { priority, failures };
-        self.group.keep_place(place, &self.awaited);
-        // The ballots of a withdrawal would also delay the prepares of other nodes by up to two round trips.
+        let wasted_turns = inherited.map_or(0, |it| it.wasted_turns) + u32::from(!self.was_behind);
+        let kept = KeptPriority {
+            priority,
+            wasted_turns,
+        };
+        self.group.keep_priority(kept, &self.awaited);
+        // The next group needs the claims too. Without one, they expire soon after a withdrawal would arrive.
         self.cleanup.claims = None;
     }
 
@@ -320,6 +324,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
                 self.cleanup.claims = kept.inherit(&call.targets);
                 self.priority = self.cleanup.claims.as_ref().map(|it| it.priority);
             }
+            self.reader.steps.link = call.link;
             self.members.push(Participant {
                 member,
                 ticket,

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::contention::{Claims, Reservation, lock};
-use super::places::{KeptPlaces, Place};
+use super::priorities::{KeptPriorities, KeptPriority};
 use super::{Call, Member, Quorums};
 use crate::key::Row;
 use crate::limits::transactions::{
@@ -60,7 +60,7 @@ struct State<M> {
     hot: BTreeMap<Row, Arc<HotRows>>,
     /// The queue's count of the memory of hot rows.
     hot_bytes: Arc<AtomicUsize>,
-    places: KeptPlaces,
+    priorities: KeptPriorities,
     /// Whether a waiting call may have become free to start.
     has_changed: bool,
 }
@@ -234,7 +234,7 @@ impl<M> Lane<M> {
             held: BTreeMap::new(),
             hot: BTreeMap::new(),
             hot_bytes,
-            places: KeptPlaces::default(),
+            priorities: KeptPriorities::default(),
             has_changed: false,
         })))
     }
@@ -392,16 +392,16 @@ impl<M> Group<M> {
         lock(&self.lane.0).insert_hot(&rows, at);
     }
 
-    /// Takes the place that a failed group has left on a row of this group.
-    pub(super) fn take_place(&mut self) -> Option<Place> {
-        lock(&self.lane.0).places.take(&self.held)
+    /// Takes the priority that a failed group has left on a row of this group.
+    pub(super) fn take_priority(&mut self) -> Option<KeptPriority> {
+        lock(&self.lane.0).priorities.take(&self.held)
     }
 
-    /// Leaves a place to the next group that writes one of this group's rows, if possible one of the `awaited` rows.
-    pub(super) fn keep_place(&mut self, place: Place, awaited: &BTreeSet<Row>) {
+    /// Leaves a priority to the next group that writes one of this group's rows, if possible one of the `awaited` rows.
+    pub(super) fn keep_priority(&mut self, kept: KeptPriority, awaited: &BTreeSet<Row>) {
         let contended = self.held.iter().find(|it| awaited.contains(it));
         if let Some(row) = contended.or(self.held.first()) {
-            lock(&self.lane.0).places.keep(row, place);
+            lock(&self.lane.0).priorities.keep(row, kept);
         }
     }
 

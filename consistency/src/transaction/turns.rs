@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use super::contention::CLAIM_RENEWAL;
 use super::steps::Steps;
 use super::{Host, IntentAnswer};
 use crate::clock::Hlc;
@@ -26,7 +25,7 @@ pub(super) struct Turn {
     /// The lowest strong version at which the turn can come.
     version: u32,
     /// The number of groups that will write the row first, without the one that holds its intent.
-    groups: u32,
+    pub(super) groups: u32,
     /// The number of those groups whose writes the replica has shown.
     seen: u32,
     /// The latest version that the replica has shown, and its time. All versions from one prepare have the same time.
@@ -65,7 +64,10 @@ impl<H: Host> Steps<'_, H> {
     pub(super) async fn wait_for_turns(&self, mut turns: Vec<Turn>, timeouts: u32) -> bool {
         let began = self.host.now();
         if !self.watch(&mut turns).await || turns.iter().all(Turn::has_come) {
-            self.pause().await;
+            // On a slow link, the turn often comes during the last round, and all waiting requests would pay for a pause.
+            if !self.link.is_slow() {
+                self.pause().await;
+            }
             return true;
         }
         let longest = turns.iter().map(|it| it.groups).max();
@@ -75,7 +77,7 @@ impl<H: Host> Steps<'_, H> {
         };
         let (mut end, mut is_near) = (began + patience, false);
         // The next attempt must also renew the transaction's claims in time.
-        while self.host.now() < end.min(began + CLAIM_RENEWAL) && self.has_time_for(2) {
+        while self.host.now() < end.min(began + self.link.claim_renewal()) && self.has_time_for(2) {
             let interval = (self.trip_time / 16).max(Duration::from_millis(1));
             self.host.sleep(interval).await;
             let before: Vec<_> = turns.iter().map(|it| it.latest).collect();

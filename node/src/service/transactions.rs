@@ -216,6 +216,7 @@ impl Edge {
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
         call.describe(names.topology(), self.writes_format_5());
+        call.measure_link(&self.driver.status());
         self.plan_transaction(call);
         for target in &call.targets {
             self.hot_keys().note(&Command::Get(target.row.clone()));

@@ -75,15 +75,17 @@ impl Locks {
         self.claims.retain(|it| it.priority != priority);
     }
 
-    fn claim(&mut self, priority: Priority, is_transaction: bool, place: Place) {
+    fn claim(&mut self, priority: Priority, operation: &Operation, place: Place) {
         if place.rules.broken(Mutant::NoClaims) {
             return;
         }
         self.withdraw(priority);
         let claim = Claim {
             priority,
-            until: place.hlc.plus_ms(CLAIM_MS),
-            is_transaction,
+            until: place
+                .hlc
+                .plus_ms(CLAIM_MS + u64::from(operation.claim_extension_ms)),
+            is_transaction: matches!(operation.action, Action::Intent(_)),
         };
         let at = self.claims.partition_point(|it| it.priority < priority);
         self.claims.insert(at, claim);
@@ -214,7 +216,7 @@ impl StrongValue {
             }
         };
         match operation.priority {
-            Some(priority) if waits => self.locks.claim(priority, false, place),
+            Some(priority) if waits => self.locks.claim(priority, operation, place),
             Some(priority) => self.locks.withdraw(priority),
             None => {}
         }
@@ -236,7 +238,7 @@ impl StrongValue {
                 let is_prepared = matches!(outcome, Outcome::Done { .. });
                 match is_prepared {
                     true => self.locks.withdraw(prepare.priority),
-                    false => self.locks.claim(prepare.priority, true, place),
+                    false => self.locks.claim(prepare.priority, operation, place),
                 }
                 // A rejection must be final, because the coordinator then aborts without a decision in the record.
                 if let Some(id) = operation.request
@@ -258,12 +260,18 @@ impl StrongValue {
                 self.deps.join_causes(published);
                 self.decide(*id, *commit, place.rules);
             }
-            IntentStep::Finish { id, commit, claim } => self.finish(*id, *commit, *claim, place),
+            IntentStep::Finish { id, commit, claim } => {
+                if self.finish(*id, *commit, place.rules)
+                    && let Some(priority) = claim
+                {
+                    self.locks.claim(*priority, operation, place);
+                }
+            }
             IntentStep::Settle { id, published } => {
                 if !place.rules.broken(Mutant::MemberRecordLacksWrites) {
                     self.deps.join_causes(published);
                 }
-                self.finish(*id, true, None, place);
+                self.finish(*id, true, place.rules);
             }
             IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
             // An attempt does not start before its client's request ID was issued.
@@ -272,7 +280,7 @@ impl StrongValue {
                     .dedup_watermark
                     .max(Hlc(id.started.0.saturating_add(1)))
             }
-            IntentStep::Claim(priority) => self.locks.claim(*priority, true, place),
+            IntentStep::Claim(priority) => self.locks.claim(*priority, operation, place),
         }
         Outcome::Read
     }
@@ -393,18 +401,17 @@ impl StrongValue {
         }
     }
 
-    fn finish(&mut self, id: TransactionId, commit: bool, claim: Option<Priority>, place: Place) {
+    /// Removes an attempt's intent, and returns whether the row had it.
+    fn finish(&mut self, id: TransactionId, commit: bool, rules: Rules) -> bool {
         let Some(at) = self.locks.position(id) else {
-            return;
+            return false;
         };
         // The published entry is not enough, because only one region may have stored it.
-        let merges = commit && !place.rules.broken(Mutant::FinishDoesNotMerge);
+        let merges = commit && !rules.broken(Mutant::FinishDoesNotMerge);
         if let Some(state) = self.locks.intents.remove(at).write.filter(|_| merges) {
             self.merge(state);
         }
-        if let Some(priority) = claim {
-            self.locks.claim(priority, true, place);
-        }
+        true
     }
 }
 

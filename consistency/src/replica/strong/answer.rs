@@ -30,6 +30,7 @@ use crate::replica::pending::{Job, JobId, Requester};
 use crate::replica::replies::{answer_at, bundle_full, context_of, overflow, unwritable};
 use crate::replica::shard::{PendingReply, Shard};
 use crate::replica::step::Turn;
+use crate::replica::strong::claims::is_plain_write;
 use crate::replica::strong::group::{Group, GroupProposal};
 use crate::replica::strong::intents::{step_answer, step_of};
 
@@ -57,6 +58,10 @@ impl Replica {
             if is_locked && step.is_none() {
                 self.wait_for_lock(turn, id, trips);
                 continue;
+            }
+            if is_plain_write(&job.request.command) {
+                // This node's writes have had their turn.
+                self.strong.kept_priorities.take(std::slice::from_ref(row));
             }
             if group.is_void && step.is_none() && matches!(outcome, Outcome::ConditionFailed { .. })
             {

@@ -23,6 +23,9 @@
 //! compete, one of them therefore yields, and returned batches move only toward the highest-ranked owner. A node that has
 //! yielded to a higher-ranked owner also returns the batches that arrive later.
 //!
+//! An owner normally ends its role when it has no further batches. On a slow link, it stays the owner while the row has claims. The waiting
+//! requests will return, and their competing ballots would take most of their deadlines.
+//!
 //! A *batch* is the strong operations on one row that a coordinator proposes together. A *round* is one numbered exchange of requests and
 //! responses.
 
@@ -98,7 +101,7 @@ impl Owners {
         }
     }
 
-    /// Keeps the hint while a batch waits for this owner, which it does until `timeout_at`.
+    /// Keeps the hint while a batch waits for this owner or a request waits for the row, which it does until `timeout_at`.
     fn renew(&mut self, row: &Row, owner: NodeId, timeout_at: Duration) {
         if let Some((_, until)) = self
             .rows
@@ -475,10 +478,13 @@ impl Replica {
             let beside = group.handed.iter().any(|handed| handed.from != node);
             waits || beside || !group.jobs.is_empty()
         };
+        let is_awaited = self
+            .delay_of_claims(turn.now.monotonic, row.shard(), &proposal.value)
+            .is_slow();
         let busy: Vec<bool> = group
             .handed
             .iter()
-            .map(|it| owner && others(it.from))
+            .map(|it| owner && (is_awaited || others(it.from)))
             .collect();
         let mut outcomes = proposal
             .outcomes
@@ -537,6 +543,7 @@ impl Replica {
             return;
         };
         self.accept_chosen_intents(turn, row, ballot, &executed.value);
+        let link = self.delay_of_claims(now, row.shard(), &executed.value);
         group.round_trips = group.round_trips.saturating_add(round_trips);
         group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
@@ -548,12 +555,12 @@ impl Replica {
             path: Path::Combined,
             along: None,
         });
-        match busy {
-            true => self
-                .strong
-                .owners
-                .keep(row, ballot, now, self.batches.caps.owners),
-            false => self.strong.owners.forget(row),
+        let owners = &mut self.strong.owners;
+        if busy {
+            owners.keep(row, ballot, now, self.batches.caps.owners);
+            owners.renew(row, from, now + link.claim_extension(Duration::MAX));
+        } else {
+            owners.forget(row);
         }
         self.conclude(turn, row, &group);
         self.next_group(turn, row);

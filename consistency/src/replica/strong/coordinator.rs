@@ -119,6 +119,7 @@ impl Replica {
             self.refuse(turn, id, Reason::QuorumUnreachable, REGION_GONE);
             return;
         }
+        self.plan_claim(turn.now.monotonic, id, &row);
         let jobs = &self.jobs;
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
         if coordinator.queue.len() >= self.batches.caps.row_queue {
@@ -209,6 +210,7 @@ impl Replica {
                 let job = jobs.get(id)?;
                 Some(Operation {
                     priority: job.priority,
+                    claim_extension_ms: job.claim_extension_ms,
                     ..operation_of(topology, &job.request, resets)?
                 })
             };

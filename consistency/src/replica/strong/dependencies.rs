@@ -238,6 +238,7 @@ impl StrongState {
             ranges: Default::default(),
             unsettled: Default::default(),
             intents: Default::default(),
+            kept_priorities: Default::default(),
             settling: Default::default(),
             dependencies: Dependencies::new(clock_bound, sequence),
             tables: Default::default(),

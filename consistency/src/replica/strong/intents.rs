@@ -1,4 +1,4 @@
-//! The replica's part in transactions (`transaction.rs`): waiting for locks, and reporting abandoned intents.
+//! Tracks the intents that an acceptor holds, and reports those that their transactions (`transaction.rs`) have abandoned.
 //!
 //! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
 //! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
@@ -16,24 +16,19 @@ use std::time::Duration;
 
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{
-    FINISH_MARGIN_MS, INTENT_DEFERRAL_MS_MAX, INTENT_EXTENSION_MS_MAX, INTENT_REPEAT_MS,
-    INTENT_REPEAT_MS_MAX, INTENT_SEARCH_MS, INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS,
-    INTENT_STAGGER_MS, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_TRIPS,
+    FINISH_MARGIN_MS, INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX,
+    INTENT_SEARCH_MS, INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS, INTENT_STAGGER_MS,
 };
 use crate::mutants::{Mutant, Rules};
 use crate::register::StrongValue;
-use crate::register::intent::lock_backoff;
-use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, Priority, TransactionId};
-use crate::unstable::{Answer, Command, Effect, Reason};
+use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, TransactionId};
+use crate::unstable::{Answer, Command, Effect};
 use crate::version::Ballot;
 
-use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
 use crate::replica::strong::recovery::only_reads;
 use crate::replica::summaries::{StoredRows, SummaryAudit};
 use crate::replica::{Replica, Timer};
-
-const CONTENDED: &str = "transactions kept the key locked until the deadline, so nothing was applied; retry, or allow more time";
 
 /// How long a refresh can delay a recovery.
 const REFRESH_WITHIN: Duration = Duration::from_secs(1);
@@ -167,7 +162,8 @@ impl HeldIntents {
     pub(super) fn finish_by_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
         let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
         let is_first_wait = held.timeout < Duration::from_millis(INTENT_REPEAT_MS);
-        let margin = Duration::from_millis(FINISH_MARGIN_MS) + held.extension / 3;
+        // The rest of the cleanup takes three of the eight round trips for which the timeout was extended.
+        let margin = Duration::from_millis(FINISH_MARGIN_MS) + held.extension * 3 / 8;
         let timeout_at = held.since + held.timeout + held.extension;
         (held.is_contended && is_first_wait).then_some(timeout_at.saturating_sub(margin))
     }
@@ -254,9 +250,7 @@ impl Replica {
         if self.rules.broken(Mutant::SlowLinkRecovered) {
             return Duration::ZERO;
         }
-        let needed = self.quorum_round_trip(now, shard) * INTENT_TIMEOUT_TRIPS;
-        let missing = needed.saturating_sub(Duration::from_millis(INTENT_TIMEOUT_MS));
-        missing.min(Duration::from_millis(INTENT_EXTENSION_MS_MAX))
+        self.link_delay(now, shard).intent_extension()
     }
 
     fn schedule_intent_search(&mut self, now: Duration) {
@@ -371,30 +365,6 @@ impl Replica {
         let is_ahead = |node: &NodeId| *node < self.me.node && self.is_voter_up(now, shard, *node);
         let held = self.shards.get(&shard);
         held.map_or(0, |it| it.voters().nodes().filter(is_ahead).count() as u32)
-    }
-
-    /// Serves a read or write that met a lock again after a pause, or fails it if the next try might not end before its deadline. From now
-    /// on, the request leaves a claim on the row.
-    pub(crate) fn wait_for_lock(&mut self, turn: &mut Turn<'_>, id: JobId, round_trips: u8) {
-        let Some(shard) = self.jobs.get(&id).map(|it| it.request.command.shard()) else {
-            return;
-        };
-        let (now, clock) = (turn.now.monotonic, self.clock.read(turn.now));
-        let round_trip = self.quorum_round_trip(now, shard);
-        let Some(job) = self.jobs.get_mut(&id) else {
-            return;
-        };
-        let priority = job.priority.get_or_insert_with(|| Priority {
-            since: clock,
-            number: self.random.next(),
-        });
-        let waited = Duration::from_millis(clock.ms().saturating_sub(priority.since.ms()));
-        let pause = self.random.jitter(lock_backoff(round_trip, waited));
-        (job.stage, job.round_trips) = (JobStage::Clean, round_trips);
-        match now + (pause + round_trip) * 2 < job.request.deadline {
-            true => self.set_timer(now + pause, Timer::Locked(id)),
-            false => self.refuse(turn, id, Reason::Contended, CONTENDED),
-        }
     }
 
     /// Lets this node's acceptor accept a value with intents that another node has got chosen, as if that node's request had reached it.

@@ -24,6 +24,7 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Level, Path};
 use hansa_consistency::unstable::{Command, Reply, Request};
 
+use super::support::Random;
 use super::support::cluster::Cluster;
 
 const REGISTERS: KeyspaceId = KeyspaceId(0);
@@ -77,7 +78,7 @@ struct Load {
     clients: Vec<Client>,
     bytes: usize,
     keys: Keys,
-    chance: u64,
+    random: Random,
 }
 
 impl Load {
@@ -97,7 +98,7 @@ impl Load {
             clients: clients.collect(),
             bytes,
             keys: Keys::One,
-            chance: 1,
+            random: Random(1),
         }
     }
 
@@ -106,12 +107,9 @@ impl Load {
         while self.cluster.now < end {
             for (number, client) in self.clients.iter_mut().enumerate() {
                 client.take(&mut self.cluster);
-                self.chance = self
-                    .chance
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
+                let chance = self.random.next();
                 // Clients pause at random, so that competing ballots do not fall into lockstep.
-                if client.open.is_none() && asks(client.region) && self.chance >> 60 == 0 {
+                if client.open.is_none() && asks(client.region) && chance >> 60 == 0 {
                     let key = match self.keys {
                         Keys::One => 0,
                         Keys::OfRegions => client.region as u8,

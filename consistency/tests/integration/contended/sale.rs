@@ -16,6 +16,7 @@ use hansa_consistency::unstable::transaction::{
 };
 use hansa_consistency::unstable::{Answer, Command, Reason, Request};
 
+use crate::support::Random;
 use crate::support::cluster::{Cluster, topology};
 use crate::support::words;
 
@@ -67,7 +68,7 @@ struct Sale {
     /// Whether half of the orders go to the keyspace that only two regions store.
     has_narrow_orders: bool,
     calls: u64,
-    chance: u64,
+    random: Random,
 }
 
 fn product(number: usize) -> Row {
@@ -111,13 +112,12 @@ impl Sale {
             order: vec!["order".into()],
             has_narrow_orders: false,
             calls: 0,
-            chance: 1,
+            random: Random(1),
         }
     }
 
     fn random_below(&mut self, limit: usize) -> usize {
-        self.chance = (self.chance.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
-        (self.chance >> 33) as usize % limit
+        self.random.below(limit as u64) as usize
     }
 
     /// Starts a transaction that has these items and also writes a new order.

@@ -1,13 +1,15 @@
-//! Transactions of two regions on the same rows, while a deadline allows only five or six round trips.
+//! Requests of several regions on the same rows, while the default deadline allows only five to seven round trips.
 
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::mutants::Rules;
+use hansa_consistency::request::Level;
 use hansa_consistency::unstable::transaction::{Call, Item, ItemChange};
+use hansa_consistency::unstable::{Command, Request};
 
 use crate::support::cluster::Cluster;
-use crate::support::{Play, words};
+use crate::support::{Play, Random, words};
 
 /// The default deadline of the SDKs.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -15,25 +17,35 @@ const DEADLINE: Duration = Duration::from_secs(5);
 /// The pause of a client after an error.
 const RETRY_AFTER: Duration = Duration::from_millis(800);
 
-/// The time of four failed calls and a further call. Competing ballots can make any call fail, so a client may need several.
-const STALL: Duration = Duration::from_secs(25);
+/// The time without progress at which the bad-day test fails.
+const STALL: Duration = Duration::from_secs(15);
+
+/// A put leaves its claim only with its second try, so it can need one more call.
+const STALL_WITH_PUTS: Duration = STALL.saturating_add(DEADLINE);
 
 /// A client that adds to two rows, and retries until that has succeeded.
 struct Client {
     node: NodeId,
+    deadline: Duration,
+    /// Whether the client sends a strong put of the first row instead.
+    puts: bool,
     call: Option<OpId>,
     next_call_at: Duration,
     /// The start of the first call since the last commit.
     waiting_since: Option<Duration>,
+    longest_wait: Duration,
 }
 
 impl Client {
     fn new(node: u16) -> Client {
         Client {
             node: NodeId(node),
+            deadline: DEADLINE,
+            puts: false,
             call: None,
             next_call_at: Duration::ZERO,
             waiting_since: None,
+            longest_wait: Duration::ZERO,
         }
     }
 
@@ -45,80 +57,167 @@ impl Client {
             self.waiting_since.take_if(|_| result.is_ok());
             self.next_call_at = now + result.map_or(RETRY_AFTER, |_| pause);
         } else if self.call.is_none() && now >= self.next_call_at {
-            let items = ["registers/x", "registers/y"].map(|key| Item {
-                row: words::row(key, None).unwrap(),
-                condition: None,
-                change: Some(ItemChange::Add(1)),
-                ttl: None,
-                keeps_ttl: false,
-                read: false,
-            });
-            let call = Call::new(items.iter().map(Item::target).collect(), now + DEADLINE);
-            self.call = Some(cluster.transact(self.node, call, items.into()));
+            self.call = Some(self.send(cluster));
             self.waiting_since.get_or_insert(now);
         }
+        self.longest_wait = self
+            .longest_wait
+            .max(now - self.waiting_since.unwrap_or(now));
+    }
+
+    fn send(&self, cluster: &mut Cluster) -> OpId {
+        let deadline = cluster.now + self.deadline;
+        let rows = ["registers/x", "registers/y"].map(|key| words::row(key, None).unwrap());
+        if self.puts {
+            let put = Command::Put(rows[0].clone(), "1".into());
+            return cluster.ask(self.node, Request::new(put, Level::Strong, deadline));
+        }
+        let items = rows.map(|row| Item {
+            row,
+            condition: None,
+            change: Some(ItemChange::Add(1)),
+            ttl: None,
+            keeps_ttl: false,
+            read: false,
+        });
+        let call = Call::new(items.iter().map(Item::target).collect(), deadline);
+        cluster.transact(self.node, call, items.into())
     }
 }
 
-/// A cluster in which the round trips between region b and the others take this much longer.
-fn with_slow_region(rules: Rules, further_ms: u64) -> Play {
+/// A cluster in which the round trips a-b, a-c and b-c take this much longer.
+fn with_slow_links(rules: Rules, further_ms: [u64; 3]) -> Play {
     let mut play = Play::new(rules);
-    for (from, to) in [(0, 1), (1, 0), (1, 2), (2, 1)] {
-        let (link, delay) = ((NodeId(from), NodeId(to)), further_ms / 2);
-        let slow_links = &mut play.cluster.post.slow_links;
-        slow_links.insert(link, Duration::from_millis(delay));
+    for ((one, other), ms) in [(0, 1), (0, 2), (1, 2)].into_iter().zip(further_ms) {
+        for (from, to) in [(one, other), (other, one)] {
+            let slow_links = &mut play.cluster.post.slow_links;
+            slow_links.insert((NodeId(from), NodeId(to)), Duration::from_millis(ms / 2));
+        }
     }
     play.run("queue on");
     play.run("tick 20s");
     play
 }
 
-/// The longest wait for a commit in five minutes, if regions b and c compete. Each client pauses for `pause_ms` to twice that time.
-fn longest_wait(mut play: Play, pause_ms: u64) -> Duration {
-    let (cluster, mut clients) = (&mut play.cluster, [1, 2].map(Client::new));
-    let end = cluster.now + Duration::from_secs(300);
-    let (mut longest, mut chance) = (Duration::ZERO, 1_u64);
+/// A cluster in which all round trips take 700 to 720 ms.
+fn with_three_slow_regions(rules: Rules) -> Play {
+    with_slow_links(rules, [610, 560, 500])
+}
+
+/// A cluster in which region a is down, and the round trip of 220 ms between the others takes this much longer.
+fn without_region_a(rules: Rules, further_ms: u64) -> Play {
+    let mut play = with_slow_links(rules, [further_ms, 0, further_ms]);
+    play.run("crash a");
+    play.run("tick 10s");
+    play
+}
+
+/// Runs clients for five minutes. Each pauses for `pause_ms` to twice that time after a commit.
+fn run(cluster: &mut Cluster, clients: &mut [Client], pause_ms: u64) {
+    let (end, mut random) = (cluster.now + Duration::from_secs(300), Random(1));
     while cluster.now < end {
-        for client in &mut clients {
-            chance = (chance.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
-            let pause_ms = pause_ms + (chance >> 33) % (pause_ms + 1);
+        for client in &mut *clients {
+            let pause_ms = pause_ms + random.below(pause_ms + 1);
             client.step(cluster, Duration::from_millis(pause_ms));
-            longest = longest.max(cluster.now - client.waiting_since.unwrap_or(cluster.now));
         }
         cluster.run_until(cluster.now + Duration::from_millis(10));
     }
-    longest
 }
 
-/// The same waits for several pauses if region a is down, so that every step takes a round trip of 770 ms.
-fn longest_waits_without_region_a(rules: Rules) -> impl Iterator<Item = Duration> {
-    (0..=1500).step_by(250).map(move |pause_ms| {
-        let mut play = with_slow_region(rules, 550);
-        play.run("crash a");
-        play.run("tick 10s");
-        longest_wait(play, pause_ms)
+/// The longest wait of any client for a commit.
+fn longest_wait(mut play: Play, clients: &mut [Client], pause_ms: u64) -> Duration {
+    run(&mut play.cluster, clients, pause_ms);
+    clients.iter().map(|it| it.longest_wait).max().unwrap()
+}
+
+fn waits_of_two_regions(rules: Rules) -> impl Iterator<Item = Duration> {
+    let wait = move |ms| {
+        longest_wait(
+            without_region_a(rules, 550),
+            &mut [1, 2].map(Client::new),
+            ms,
+        )
+    };
+    (0..=1500).step_by(250).map(wait)
+}
+
+fn waits_of_three_regions(
+    rules: Rules,
+    client: fn(u16) -> Client,
+) -> impl Iterator<Item = Duration> {
+    [0, 300, 1000].into_iter().map(move |ms| {
+        longest_wait(
+            with_three_slow_regions(rules),
+            &mut [0, 1, 2].map(client),
+            ms,
+        )
     })
+}
+
+fn with_long_deadline(node: u16) -> Client {
+    Client {
+        deadline: Duration::from_secs(60),
+        ..Client::new(node)
+    }
+}
+
+fn with_puts_in_region_c(node: u16) -> Client {
+    Client {
+        puts: node == 2,
+        ..Client::new(node)
+    }
 }
 
 #[test]
 fn a_slow_region_gets_its_turn_beside_a_fast_region() {
     for pause_ms in [0, 1000] {
-        let wait = longest_wait(with_slow_region(Rules::default(), 700), pause_ms);
-        assert!(wait < DEADLINE * 3, "pause of {pause_ms} ms: {wait:?}");
+        let play = with_slow_links(Rules::default(), [700, 0, 700]);
+        let wait = longest_wait(play, &mut [1, 2].map(Client::new), pause_ms);
+        assert!(wait < STALL, "pause of {pause_ms} ms: {wait:?}");
     }
 }
 
 #[test]
 fn two_regions_take_turns_over_a_slow_link() {
-    let waits: Vec<Duration> = longest_waits_without_region_a(Rules::default()).collect();
+    let waits = Vec::from_iter(waits_of_two_regions(Rules::default()));
     assert!(waits.iter().all(|it| *it < STALL), "{waits:?}");
 }
 
 #[test]
+fn three_regions_take_turns_over_slow_links() {
+    for client in [Client::new, with_long_deadline] {
+        let waits = Vec::from_iter(waits_of_three_regions(Rules::default(), client));
+        assert!(waits.iter().all(|it| *it < STALL), "{waits:?}");
+    }
+}
+
+#[test]
+fn a_strong_put_gets_its_turn_among_transactions() {
+    let waits = Vec::from_iter(waits_of_three_regions(
+        Rules::default(),
+        with_puts_in_region_c,
+    ));
+    assert!(waits.iter().all(|it| *it < STALL_WITH_PUTS), "{waits:?}");
+}
+
+#[test]
+fn a_client_with_too_short_a_deadline_does_not_keep_another_region_out() {
+    for seconds in 1..=3 {
+        let mut clients = [0, 1].map(Client::new);
+        clients[0].deadline = Duration::from_secs(seconds);
+        run(
+            &mut with_three_slow_regions(Rules::default()).cluster,
+            &mut clients,
+            0,
+        );
+        let wait = clients[1].longest_wait;
+        assert!(wait < STALL, "deadline of {seconds} s: {wait:?}");
+    }
+}
+
+#[test]
 fn a_slow_link_delays_a_recovery_by_at_most_six_seconds() {
-    let mut play = with_slow_region(Rules::default(), 900);
-    play.run("crash a");
-    play.run("tick 10s");
+    let mut play = without_region_a(Rules::default(), 900);
     play.run("stall publish b");
     play.run("b transact : put registers/x 1 : put registers/y 1 within=60s &t");
     play.run("tick 7s");
@@ -132,7 +231,15 @@ fn a_slow_link_delays_a_recovery_by_at_most_six_seconds() {
 fn mutants_that_ignore_a_slow_link_are_detected() {
     use hansa_consistency::mutants::Mutant;
     for mutant in [Mutant::SlowLinkRecovered, Mutant::RetryLosesPlace] {
-        let mut waits = longest_waits_without_region_a(Rules::without(mutant));
+        let mut waits = waits_of_two_regions(Rules::without(mutant));
         assert!(waits.any(|it| it >= STALL), "{mutant:?}");
+    }
+    for mutant in [
+        Mutant::WriteLosesPlace,
+        Mutant::SlowClaimExpires,
+        Mutant::ClaimedRowLosesOwner,
+    ] {
+        let mut waits = waits_of_three_regions(Rules::without(mutant), with_puts_in_region_c);
+        assert!(waits.any(|it| it >= STALL_WITH_PUTS), "{mutant:?}");
     }
 }

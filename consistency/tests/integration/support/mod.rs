@@ -19,6 +19,7 @@
 //! | `post.rs` | The network |
 //! | `disk.rs` | The in-memory disk |
 //! | `durable_disk.rs` | A disk without syncs, for tests that drive a single replica instead of the cluster |
+//! | `random.rs` | Repeatable random numbers |
 //! | `words.rs` | Parsing of commands |
 //! | `render.rs` | Formatting of replies and rows |
 
@@ -32,6 +33,7 @@ mod indexes;
 mod play;
 pub(crate) mod post;
 mod processes;
+mod random;
 mod ranges;
 mod readers;
 mod render;
@@ -41,6 +43,7 @@ pub(crate) mod words;
 
 pub(crate) use durable_disk::DurableDisk;
 pub(crate) use play::Play;
+pub(crate) use random::Random;
 
 /// Whether the longest tests run at their full size, as they do in the release check.
 pub(crate) fn is_full_size() -> bool {

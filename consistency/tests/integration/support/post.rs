@@ -8,6 +8,8 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::unstable::{Envelope, Message};
 
+use super::Random;
+
 /// A message in flight.
 #[derive(Clone)]
 pub(crate) struct Mail {
@@ -63,7 +65,7 @@ pub(crate) struct Overload {
     queueing_ms: u64,
     /// The further delay of all messages except heartbeats, in milliseconds. The measured round trips do not include it.
     processing_ms: u64,
-    seed: u64,
+    random: Random,
     /// The latest arrival for each sender and receiver, separately for heartbeats.
     arrivals: BTreeMap<(NodeId, NodeId, bool), Duration>,
 }
@@ -73,16 +75,15 @@ impl Overload {
         Overload {
             queueing_ms,
             processing_ms,
-            seed: 0,
+            random: Random(0),
             arrivals: BTreeMap::new(),
         }
     }
 
     fn delay(&mut self, arrival: Duration, mail: &Mail) -> Duration {
-        self.seed = (self.seed.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
         let is_heartbeat = mail.envelope.message.name() == "heartbeat";
         let processing_ms = if is_heartbeat { 0 } else { self.processing_ms };
-        let delay_ms = processing_ms + (self.seed >> 33) % (self.queueing_ms + 1);
+        let delay_ms = processing_ms + self.random.below(self.queueing_ms + 1);
         let link = (mail.envelope.from, mail.to, is_heartbeat);
         let latest = self.arrivals.entry(link).or_default();
         *latest = (arrival + Duration::from_millis(delay_ms)).max(*latest);

@@ -139,6 +139,9 @@ impl Cluster {
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
         call.describe(topology, self.format() >= FORMAT_5);
+        if let Some(replica) = replica {
+            call.measure_link(&replica.status(self.now_at(node)));
+        }
         let (processes, rules) = (&mut self.processes, self.rules);
         if call.function.is_some() || items.iter().any(Item::is_optimistic) {
             call.kept_claims = Some(processes.kept_claims.entry(node).or_default().clone());

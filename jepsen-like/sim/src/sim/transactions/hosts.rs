@@ -136,6 +136,7 @@ impl Transactions {
             inspection::topology(replica),
             world.now_us >= self.settings.format_5_from_us,
         );
+        call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());
         }

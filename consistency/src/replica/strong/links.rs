@@ -1,0 +1,66 @@
+//! Measures the delay of the links on which transactions and their claims depend (`transaction/link.rs`).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::key::{NodeId, RegionId, ShardId};
+use crate::mutants::Mutant;
+use crate::quorum::majority_time;
+use crate::register::StrongValue;
+use crate::transaction::{Call, LinkDelay};
+
+use crate::replica::{Replica, Status};
+
+impl Replica {
+    /// The delay from this node to a shard's nearest quorum.
+    pub(super) fn link_delay(&self, now: Duration, shard: ShardId) -> LinkDelay {
+        LinkDelay::new(self.quorum_round_trip(now, shard))
+    }
+
+    /// The longest delay that a request with a claim on this value can have. A claim does not name its node, so all voters count.
+    pub(super) fn delay_of_claims(
+        &self,
+        now: Duration,
+        shard: ShardId,
+        value: &StrongValue,
+    ) -> LinkDelay {
+        if !value.has_claims() || self.rules.broken(Mutant::ClaimedRowLosesOwner) {
+            return LinkDelay::default();
+        }
+        let voters = self.shards.get(&shard).map(|it| it.voters());
+        let voters = voters.filter(|it| it.regions().len() > 1);
+        let trip = |node: NodeId| self.peers.get(&node).filter(|it| it.reachable(now))?.quorum;
+        let trips = voters
+            .into_iter()
+            .flat_map(|it| it.nodes())
+            .filter_map(trip);
+        trips
+            .map(LinkDelay::new)
+            .fold(self.link_delay(now, shard), LinkDelay::max)
+    }
+}
+
+impl Call {
+    /// Adds the speed of the node's links to a described call. Before stored format 5, claims cannot last longer, so no link counts as slow.
+    pub fn measure_link(&mut self, status: &Status) {
+        if self.has_format_5 && self.region.is_none() {
+            let delays = self.quorums.iter().map(|it| delay_to_majority(it, status));
+            self.link = delays.max().unwrap_or_default();
+        }
+    }
+}
+
+/// The delay to the nearest majority of these regions. It is zero if no majority is reachable.
+fn delay_to_majority(regions: &BTreeSet<RegionId>, status: &Status) -> LinkDelay {
+    let trip = |region: &RegionId| {
+        let peers = status.peers.iter();
+        let peers = peers.filter(|it| it.reachable && it.region == *region);
+        match *region == status.region {
+            true => Some(Duration::ZERO),
+            false => peers.filter_map(|it| it.round_trip).min(),
+        }
+    };
+    let mut trips: Vec<Duration> = regions.iter().filter_map(trip).collect();
+    trips.sort_unstable();
+    LinkDelay::new(majority_time(&trips, regions.len()).unwrap_or_default())
+}
