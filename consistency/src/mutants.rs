@@ -1375,6 +1375,10 @@ rules! {
     SlowClaimExpires: Stories("contended");
     /// The nodes that wait for a row on a slow link propose their own steps, so that their ballots compete.
     ClaimedRowLosesOwner: Stories("contended");
+    /// A transaction whose client has disconnected on a slow link leaves its claims until they expire.
+    CancelledCallKeepsClaims: Stories("contended");
+    /// A node withdraws the claims of a failed condition while the client reads the rows again.
+    RereadLosesPlace: Stories("contended");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -8,10 +8,13 @@ use std::time::Duration;
 use super::steps::Steps;
 use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
-use crate::limits::transactions::RESERVED_RUN_MS_MAX;
+use crate::limits::transactions::{RESERVED_RUN_MS_MAX, SLOW_TRIP_MS_MAX};
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 const RERUN_WITHIN: Duration = Duration::from_millis(250);
+
+/// The further round trips for which claims are kept without a function, because such a client may first read its rows at level `strong`.
+const REREAD_TRIPS: u32 = 2;
 
 /// A run that takes this long would miss [`RERUN_WITHIN`], so its function reserves its rows at its first failure.
 const SLOW_RUN: Duration = Duration::from_millis(100);
@@ -158,6 +161,12 @@ pub(super) struct Offer {
 }
 
 impl Offer {
+    /// Adds the time in which a client can read its rows again.
+    pub(super) fn with_reread(mut self, round_trip: Duration) -> Offer {
+        self.within += round_trip.min(Duration::from_millis(SLOW_TRIP_MS_MAX)) * REREAD_TRIPS;
+        self
+    }
+
     /// Whether no call has inherited the claims.
     fn is_open(&self) -> bool {
         self.kept.strong_count() > 0

@@ -77,6 +77,7 @@ pub async fn coordinate<M: Member>(
         turns: Vec::new(),
         awaited: BTreeSet::new(),
         was_behind: false,
+        is_cancelled: false,
         missed_turns: 0,
         attempts: 0,
         doubts: 0,
@@ -125,6 +126,8 @@ struct Coordinator<'a, H, M> {
     awaited: BTreeSet<Row>,
     /// Whether the group has found the claim of an older transaction on one of its rows.
     was_behind: bool,
+    /// Whether the client of the last call that ended had left long before its deadline, so that no retry is expected.
+    is_cancelled: bool,
     /// The number of waits that ended before the predicted turn.
     missed_turns: u32,
     attempts: u32,
@@ -286,7 +289,8 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     /// Leaves the priority of a failed group to the node's next group, if the link is slow. `inherited` is the priority that it has taken.
     fn pass_on_priority(&mut self, inherited: Option<KeptPriority>) {
         let steps = &self.reader.steps;
-        let is_kept = steps.link.is_slow() && !steps.broken(Mutant::RetryLosesPlace);
+        let is_kept =
+            steps.link.is_slow() && !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
         let Some(priority) = self.priority.filter(|_| is_kept) else {
             return;
         };
@@ -375,6 +379,11 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     fn end_call(&mut self, mut participant: Participant<M>, result: Result<Committed, Failed>) {
         let is_unknown = matches!(&result, Err(it) if it.refusal.applied == Applied::Maybe);
         let is_delivered = participant.member.reply(result);
+        self.is_cancelled = !is_delivered && {
+            let steps = self.steps();
+            participant.call.deadline > steps.time_after(2)
+                && !steps.broken(Mutant::CancelledCallKeepsClaims)
+        };
         if participant.call.needs_etags && (is_unknown || !is_delivered) {
             // A later attempt from the same source would replace the outcome that the retry looks up.
             *self.ids = AttemptIds::default();

@@ -1,6 +1,6 @@
 //! Runs a coordinator or a recovery one request round at a time, for the simulator and for tests.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::key::KeyspaceId;
 use crate::mutants::Rules;
-use crate::unstable::{Refusal, Reply, Request};
+use crate::unstable::{Reason, Refusal, Reply, Request};
 
 type Results = Vec<Result<Reply, Refusal>>;
 type Logic = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
@@ -46,7 +46,11 @@ pub struct ManualMember {
     logic: Mutex<Logic>,
     /// Shared by all members of a queue. Only one process runs at a time, and it takes the reports before it returns.
     reports: Reports,
+    cancelled: Cancelled,
 }
+
+/// The numbers of the calls whose clients have stopped waiting.
+type Cancelled = Arc<Mutex<BTreeSet<u64>>>;
 
 /// The reports of members that their process has not returned yet.
 type Reports = Arc<Mutex<VecDeque<Next>>>;
@@ -56,6 +60,7 @@ type Reports = Arc<Mutex<VecDeque<Next>>>;
 pub struct ManualQueue {
     queue: Queue<ManualMember>,
     reports: Reports,
+    cancelled: Cancelled,
     rules: Rules,
 }
 
@@ -65,6 +70,7 @@ impl ManualQueue {
         ManualQueue {
             queue: Queue::new(rules),
             reports: Reports::default(),
+            cancelled: Cancelled::default(),
             rules,
         }
     }
@@ -81,11 +87,17 @@ impl ManualQueue {
             call: Arc::new(call),
             logic: Mutex::new(Box::new(logic)),
             reports: Arc::clone(&self.reports),
+            cancelled: Arc::clone(&self.cancelled),
         };
         match self.queue.push(member) {
             Queued::Started(group) => Some(group),
             Queued::Waiting(_) => None,
         }
+    }
+
+    /// Ends a call at its next evaluation, as a node does when the client has disconnected.
+    pub fn cancel(&self, number: u64) {
+        lock(&self.cancelled).insert(number);
     }
 
     /// Returns the groups that can start, after a process has released its rows or was dropped.
@@ -117,6 +129,12 @@ impl Member for ManualMember {
     }
 
     async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
+        if lock(&self.cancelled).contains(&self.number) {
+            return Err(Refusal::not_applied(
+                Reason::DeadlineExceeded,
+                "the call was cancelled",
+            ));
+        }
         Ok(lock(&self.logic)(values))
     }
 
@@ -126,7 +144,7 @@ impl Member for ManualMember {
 
     fn reply(&mut self, result: Result<Committed, Failed>) -> bool {
         lock(&self.reports).push_back(Next::Reply(self.number, Box::new(result)));
-        true
+        !lock(&self.cancelled).remove(&self.number)
     }
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::plan::{Evaluation, Plan, RowUse};
 use super::{Coordinator, Participant};
+use crate::mutants::Mutant;
 use crate::transaction::{
     Committed, Failed, FailedItem, Host, Member, Observed, TransactionId, Verdict, Write, Written,
 };
@@ -76,8 +77,14 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     && self.cleanup.offer.is_none()
                 {
                     let reservation = self.group.reservation.take();
+                    let offer = kept.offer(call, &call.targets[*at].row, claims, reservation);
+                    let steps = &self.reader.steps;
+                    // A function takes its values from the error.
                     self.cleanup.offer =
-                        kept.offer(call, &call.targets[*at].row, claims, reservation);
+                        match call.function.is_some() || steps.broken(Mutant::RereadLosesPlace) {
+                            true => offer,
+                            false => offer.map(|it| it.with_reread(steps.trip_time)),
+                        };
                 }
                 return Err(self.failed_verdict(
                     participant,

@@ -12,6 +12,7 @@
 //! `slow_link.rs` tests them with long round trips. `unsettled.rs` tests the recovery of many writes on slow nodes.
 
 mod overload;
+mod rereads;
 mod sale;
 mod slow_link;
 mod unsettled;

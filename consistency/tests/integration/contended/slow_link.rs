@@ -23,6 +23,8 @@ const STALL: Duration = Duration::from_secs(15);
 /// A put leaves its claim only with its second try, so it can need one more call.
 const STALL_WITH_PUTS: Duration = STALL.saturating_add(DEADLINE);
 
+const THREE_TRIPS: Duration = Duration::from_millis(3 * 720);
+
 /// A client that adds to two rows, and retries until that has succeeded.
 struct Client {
     node: NodeId,
@@ -86,7 +88,7 @@ impl Client {
 }
 
 /// A cluster in which the round trips a-b, a-c and b-c take this much longer.
-fn with_slow_links(rules: Rules, further_ms: [u64; 3]) -> Play {
+pub(super) fn with_slow_links(rules: Rules, further_ms: [u64; 3]) -> Play {
     let mut play = Play::new(rules);
     for ((one, other), ms) in [(0, 1), (0, 2), (1, 2)].into_iter().zip(further_ms) {
         for (from, to) in [(one, other), (other, one)] {
@@ -168,6 +170,28 @@ fn with_puts_in_region_c(node: u16) -> Client {
     }
 }
 
+/// The time that an uncontended transaction needs after a client has disconnected while it waited for the same rows.
+fn time_after_disconnect(rules: Rules) -> Duration {
+    let cluster = &mut with_three_slow_regions(rules).cluster;
+    let [holder, waiter, next] = [0, 1, 2].map(with_long_deadline);
+    holder.send(cluster);
+    cluster.run_until(cluster.now + Duration::from_millis(1000));
+    let call = waiter.send(cluster);
+    cluster.run_until(cluster.now + Duration::from_millis(500));
+    cluster.cancel_transaction(waiter.node, call);
+    cluster.run_until(cluster.now + Duration::from_secs(2));
+    let (start, last) = (cluster.now, next.send(cluster));
+    cluster.run_until_answered(last, start + next.deadline);
+    assert!(cluster.outcomes[&call].1.is_err() && cluster.outcomes[&last].1.is_ok());
+    cluster.outcomes[&last].0 - start
+}
+
+#[test]
+fn a_client_that_disconnects_gives_up_its_turn() {
+    let time = time_after_disconnect(Rules::default());
+    assert!(time < THREE_TRIPS, "{time:?}");
+}
+
 #[test]
 fn a_slow_region_gets_its_turn_beside_a_fast_region() {
     for pause_ms in [0, 1000] {
@@ -230,6 +254,8 @@ fn a_slow_link_delays_a_recovery_by_at_most_six_seconds() {
 #[test]
 fn mutants_that_ignore_a_slow_link_are_detected() {
     use hansa_consistency::mutants::Mutant;
+    let time = time_after_disconnect(Rules::without(Mutant::CancelledCallKeepsClaims));
+    assert!(time >= THREE_TRIPS, "{time:?}");
     for mutant in [Mutant::SlowLinkRecovered, Mutant::RetryLosesPlace] {
         let mut waits = waits_of_two_regions(Rules::without(mutant));
         assert!(waits.any(|it| it >= STALL), "{mutant:?}");

@@ -165,6 +165,11 @@ impl Cluster {
         id
     }
 
+    /// Disconnects the client of a call. The cluster must use queues.
+    pub(crate) fn cancel_transaction(&mut self, node: NodeId, call: OpId) {
+        self.processes.queues[&node].cancel(call.0);
+    }
+
     /// Starts the groups whose rows have become free.
     fn start_waiting_groups(&mut self, node: NodeId) {
         let Some(queue) = self.processes.queues.get(&node).cloned() else {

@@ -1,0 +1,104 @@
+//! Clients that read two rows at level `strong`, write them with etag conditions, and start again when a condition fails.
+
+use std::time::Duration;
+
+use hansa_consistency::key::{NodeId, OpId, Row};
+use hansa_consistency::mutants::Rules;
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
+use hansa_consistency::unstable::{Answer, Command, Request};
+
+use super::slow_link::with_slow_links;
+use crate::support::cluster::Cluster;
+use crate::support::words;
+
+const DEADLINE: Duration = Duration::from_secs(20);
+
+/// The further delays of the links a-b, a-c and b-c in milliseconds: the usual links, and round trips of about 700 ms.
+const LINKS: [[u64; 3]; 2] = [[0, 0, 0], [610, 560, 500]];
+
+#[derive(Clone, Copy)]
+enum Stage {
+    Reading([OpId; 2]),
+    Writing(OpId),
+}
+
+fn rows() -> [Row; 2] {
+    ["registers/x", "registers/y"].map(|key| words::row(key, None).unwrap())
+}
+
+fn read(cluster: &mut Cluster, node: NodeId) -> Stage {
+    let deadline = cluster.now + DEADLINE;
+    let get = |row| {
+        cluster.ask(
+            node,
+            Request::new(Command::Get(row), Level::Strong, deadline),
+        )
+    };
+    Stage::Reading(rows().map(get))
+}
+
+fn write(cluster: &mut Cluster, node: NodeId, reads: [OpId; 2]) -> Stage {
+    let item = |(row, read): (Row, OpId)| {
+        let answer = cluster.outcomes.remove(&read).unwrap().1.unwrap().answer;
+        let Answer::Read { etag, .. } = answer else {
+            panic!("{answer:?} is not a value");
+        };
+        Item {
+            row,
+            condition: Some(Condition::Etag(etag)),
+            change: Some(ItemChange::Add(1)),
+            ttl: None,
+            keeps_ttl: false,
+            read: false,
+        }
+    };
+    let items: Vec<Item> = rows().into_iter().zip(reads).map(item).collect();
+    let call = Call::new(
+        items.iter().map(Item::target).collect(),
+        cluster.now + DEADLINE,
+    );
+    Stage::Writing(cluster.transact(node, call, items))
+}
+
+/// The commits of one client in each of three regions, in three minutes.
+fn commits(rules: Rules, further_ms: [u64; 3]) -> [u32; 3] {
+    let cluster = &mut with_slow_links(rules, further_ms).cluster;
+    let nodes = [0, 1, 2].map(NodeId);
+    let (mut stages, mut commits) = (nodes.map(|it| read(cluster, it)), [0; 3]);
+    let end = cluster.now + Duration::from_secs(180);
+    while cluster.now < end {
+        cluster.run_until(cluster.now + Duration::from_millis(5));
+        for (at, node) in nodes.into_iter().enumerate() {
+            match stages[at] {
+                Stage::Reading(ids) if ids.iter().all(|it| cluster.outcomes.contains_key(it)) => {
+                    stages[at] = write(cluster, node, ids);
+                }
+                Stage::Writing(id) if cluster.outcomes.contains_key(&id) => {
+                    commits[at] += u32::from(cluster.outcomes.remove(&id).unwrap().1.is_ok());
+                    stages[at] = read(cluster, node);
+                }
+                _ => {}
+            }
+        }
+    }
+    commits
+}
+
+fn is_fair(commits: [u32; 3]) -> bool {
+    let total: u32 = commits.iter().sum();
+    total > 0 && commits.iter().all(|it| it * 5 >= total)
+}
+
+#[test]
+fn every_region_gets_a_fifth_of_the_commits() {
+    let commits = LINKS.map(|it| commits(Rules::default(), it));
+    assert!(commits.into_iter().all(is_fair), "{commits:?}");
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn a_mutant_that_does_not_wait_for_the_reads_is_detected() {
+    let rules = Rules::without(hansa_consistency::mutants::Mutant::RereadLosesPlace);
+    assert!(LINKS.map(|it| is_fair(commits(rules, it))).contains(&false));
+}
