@@ -51,7 +51,7 @@ pub(crate) const CLAIMS_MAX: usize = 32;
 /// Milliseconds for which a claim lasts. A waiting request renews its claim sooner, and a crashed one delays others by this long.
 pub(crate) const CLAIM_MS: u64 = 2000;
 
-/// Round trips for which a transaction on a slow link waits before it renews its claims. This covers the turns of two other nodes.
+/// Round trips for which a transaction on a slow link waits before it renews its claims. This is about one turn of another node.
 pub(crate) const CLAIM_RENEWAL_TRIPS: u32 = 5;
 
 /// Round trips for which a claim lasts on a slow link. Besides that wait, they cover the claim's reply, an abort and the renewal.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use super::link::USUAL_CLAIM_RENEWAL;
 use super::steps::Steps;
 use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
@@ -87,13 +88,20 @@ impl Drop for Reservation {
 
 impl KeptClaims {
     /// Keeps claims for the next run of a call whose condition on `row` has failed, unless other claims are already kept for it.
+    /// `round_trip` is the time of one read at level `strong`.
     pub(super) fn offer(
         &self,
         call: &Call,
         row: &Row,
         claims: &Claims,
         reservation: Option<Arc<Reservation>>,
+        round_trip: Duration,
     ) -> Option<Offer> {
+        let reread_time = match call.function {
+            // A function takes its values from the error.
+            Some(_) => Duration::ZERO,
+            None => round_trip.min(Duration::from_millis(SLOW_TRIP_MS_MAX)) * REREAD_TRIPS,
+        };
         let run_time = call.function.map_or(Duration::ZERO, |it| it.time);
         let run_time = run_time.min(Duration::from_millis(RESERVED_RUN_MS_MAX));
         let (heir, within) = match &reservation {
@@ -111,7 +119,7 @@ impl KeptClaims {
             heir: heir.clone(),
             kept: Arc::downgrade(&kept),
             claims,
-            within,
+            within: within + reread_time,
         };
         lock(&self.kept).entry(heir).or_insert(kept);
         offer.is_open().then_some(offer)
@@ -161,12 +169,6 @@ pub(super) struct Offer {
 }
 
 impl Offer {
-    /// Adds the time in which a client can read its rows again.
-    pub(super) fn with_reread(mut self, round_trip: Duration) -> Offer {
-        self.within += round_trip.min(Duration::from_millis(SLOW_TRIP_MS_MAX)) * REREAD_TRIPS;
-        self
-    }
-
     /// Whether no call has inherited the claims.
     fn is_open(&self) -> bool {
         self.kept.strong_count() > 0
@@ -190,13 +192,13 @@ impl<H: Host> Steps<'_, H> {
     /// Keeps the offered claims for as long as a rerun may take, and returns whether one has inherited them.
     pub(super) async fn await_rerun(&mut self, offer: Offer) -> bool {
         let until = self.host.now() + offer.within;
-        // The claims are already a few round trips old.
-        let mut renew_at = self.host.now() + self.link.claim_renewal() / 2;
+        // The claims are already a few round trips old. Even on a slow link, they have no extension if their call's deadline was near.
+        let mut renew_at = self.host.now() + USUAL_CLAIM_RENEWAL / 2;
         while renew_at < until && offer.is_open() {
             self.host
                 .sleep(renew_at.saturating_sub(self.host.now()))
                 .await;
-            renew_at = self.host.now() + self.link.claim_renewal();
+            renew_at = self.host.now() + USUAL_CLAIM_RENEWAL;
             let Claims { priority, rows } = &offer.claims;
             if offer.is_open() && self.each(rows, IntentStep::Claim(*priority)).await.is_err() {
                 return !offer.revoke();
@@ -255,19 +257,18 @@ mod tests {
             },
             rows: vec![row.clone()],
         };
+        let round_trip = Duration::from_millis(100);
+        let offer = |reservation| kept.offer(&later, row, &claims, Some(reservation), round_trip);
         let mut reservation = kept.reserve(&first).unwrap().0;
         for _ in 0..RUNS_RESERVED {
-            let offer = kept.offer(&later, row, &claims, Some(reservation)).unwrap();
+            let offer = offer(reservation).unwrap();
             assert_eq!(offer.within, Duration::from_millis(3250));
             assert_eq!(kept.inherit(&first.targets), None);
             let inherited;
             (reservation, inherited) = kept.reserve(&later).unwrap();
             assert_eq!(inherited.as_ref(), Some(&claims));
         }
-        assert!(
-            kept.offer(&later, row, &claims, Some(reservation))
-                .is_none()
-        );
+        assert!(offer(reservation).is_none());
         assert!(kept.reserve(&run(2, 400)).is_some());
     }
 }

@@ -300,7 +300,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             wasted_turns,
         };
         self.group.keep_priority(kept, &self.awaited);
-        // The next group needs the claims too. Without one, they expire soon after a withdrawal would arrive.
+        // The next group needs the claims too. Without one, they expire after at most `CLAIM_TRIPS` round trips.
         self.cleanup.claims = None;
     }
 

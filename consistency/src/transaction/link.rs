@@ -7,6 +7,11 @@ use crate::limits::transactions::{
     SLOW_TRIP_MS, SLOW_TRIP_MS_MAX,
 };
 
+const USUAL_CLAIM: Duration = Duration::from_millis(CLAIM_MS);
+
+/// The time after which a claim without an extension is renewed.
+pub(super) const USUAL_CLAIM_RENEWAL: Duration = Duration::from_millis(CLAIM_MS / 2);
+
 /// The round trip to a quorum if it is too long for the fixed timeouts of transactions, and otherwise zero.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LinkDelay(Duration);
@@ -34,16 +39,20 @@ impl LinkDelay {
         self.trips(INTENT_TIMEOUT_TRIPS).saturating_sub(usual)
     }
 
+    /// The further time for which a claim lasts at most.
+    pub(crate) fn longest_claim_extension(self) -> Duration {
+        self.trips(CLAIM_TRIPS).saturating_sub(USUAL_CLAIM)
+    }
+
     /// The further time for which a claim lasts. It ends at the request's deadline, because an abandoned claim blocks its row.
     pub(crate) fn claim_extension(self, until_deadline: Duration) -> Duration {
-        let needed = self.trips(CLAIM_TRIPS).min(until_deadline);
-        needed.saturating_sub(Duration::from_millis(CLAIM_MS))
+        let allowed = until_deadline.saturating_sub(USUAL_CLAIM);
+        self.longest_claim_extension().min(allowed)
     }
 
     /// The time after which a waiting transaction renews its claims.
     pub(super) fn claim_renewal(self) -> Duration {
-        let usual = Duration::from_millis(CLAIM_MS / 2);
-        self.trips(CLAIM_RENEWAL_TRIPS).max(usual)
+        self.trips(CLAIM_RENEWAL_TRIPS).max(USUAL_CLAIM_RENEWAL)
     }
 }
 

@@ -23,7 +23,7 @@ use hansa_consistency::unstable::transaction::{
 use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 use crate::support::cluster::Cluster;
-use crate::support::{Play, words};
+use crate::support::{Play, is_fair, words};
 
 /// The records of one family on all nodes.
 fn records(play: &Play, family: Family) -> Vec<(Vec<u8>, Bytes)> {
@@ -121,10 +121,7 @@ fn every_region_gets_a_fifth_of_the_commits_with_etag_conditions() {
     }
     let total: usize = commits.iter().sum();
     println!("commits in 30 s: {commits:?}");
-    assert!(
-        total >= 30 && commits.iter().all(|it| it * 5 >= total),
-        "{commits:?}"
-    );
+    assert!(total >= 30 && is_fair(commits), "{commits:?}");
 }
 
 #[test]
@@ -151,7 +148,7 @@ fn every_region_gets_a_fifth_of_the_commits_on_the_same_rows() {
     let total: usize = commits.values().sum();
     println!("commits in 30 s: {commits:?}");
     assert!(
-        total >= 30 && commits.values().all(|it| it * 5 >= total),
+        total >= 30 && is_fair(commits.values().copied()),
         "{commits:?}"
     );
     let total = total + play.run("tick 10s").matches("committed").count();

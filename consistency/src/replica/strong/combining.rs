@@ -543,7 +543,14 @@ impl Replica {
             return;
         };
         self.accept_chosen_intents(turn, row, ballot, &executed.value);
-        let link = self.delay_of_claims(now, row.shard(), &executed.value);
+        if busy {
+            let link = self.delay_of_claims(now, row.shard(), &executed.value);
+            let owners = &mut self.strong.owners;
+            owners.keep(row, ballot, now, self.batches.caps.owners);
+            owners.renew(row, from, now + link.longest_claim_extension());
+        } else {
+            self.strong.owners.forget(row);
+        }
         group.round_trips = group.round_trips.saturating_add(round_trips);
         group.phase = GroupPhase::Accept(GroupProposal {
             ballot,
@@ -555,13 +562,6 @@ impl Replica {
             path: Path::Combined,
             along: None,
         });
-        let owners = &mut self.strong.owners;
-        if busy {
-            owners.keep(row, ballot, now, self.batches.caps.owners);
-            owners.renew(row, from, now + link.claim_extension(Duration::MAX));
-        } else {
-            owners.forget(row);
-        }
         self.conclude(turn, row, &group);
         self.next_group(turn, row);
     }

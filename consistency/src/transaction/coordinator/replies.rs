@@ -1,5 +1,7 @@
 //! Builds the replies of the members that have an outcome.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::plan::{Evaluation, Plan, RowUse};
@@ -77,14 +79,12 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     && self.cleanup.offer.is_none()
                 {
                     let reservation = self.group.reservation.take();
-                    let offer = kept.offer(call, &call.targets[*at].row, claims, reservation);
-                    let steps = &self.reader.steps;
-                    // A function takes its values from the error.
-                    self.cleanup.offer =
-                        match call.function.is_some() || steps.broken(Mutant::RereadLosesPlace) {
-                            true => offer,
-                            false => offer.map(|it| it.with_reread(steps.trip_time)),
-                        };
+                    let round_trip = match self.reader.steps.broken(Mutant::RereadLosesPlace) {
+                        true => Duration::ZERO,
+                        false => self.reader.steps.trip_time,
+                    };
+                    let row = &call.targets[*at].row;
+                    self.cleanup.offer = kept.offer(call, row, claims, reservation, round_trip);
                 }
                 return Err(self.failed_verdict(
                     participant,

@@ -9,7 +9,8 @@
 //! several nodes in its own proposals.
 //!
 //! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows, and
-//! `slow_link.rs` tests them with long round trips. `unsettled.rs` tests the recovery of many writes on slow nodes.
+//! `slow_link.rs` tests them with long round trips. `rereads.rs` tests them with etag conditions. `unsettled.rs` tests
+//! the recovery of many writes on slow nodes.
 
 mod overload;
 mod rereads;

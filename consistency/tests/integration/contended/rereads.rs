@@ -5,12 +5,12 @@ use std::time::Duration;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
+use hansa_consistency::unstable::transaction::{Call, Condition, Item};
 use hansa_consistency::unstable::{Answer, Command, Request};
 
-use super::slow_link::with_slow_links;
+use super::slow_link::{increment, rows, with_slow_links};
 use crate::support::cluster::Cluster;
-use crate::support::words;
+use crate::support::is_fair;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -21,10 +21,6 @@ const LINKS: [[u64; 3]; 2] = [[0, 0, 0], [610, 560, 500]];
 enum Stage {
     Reading([OpId; 2]),
     Writing(OpId),
-}
-
-fn rows() -> [Row; 2] {
-    ["registers/x", "registers/y"].map(|key| words::row(key, None).unwrap())
 }
 
 fn read(cluster: &mut Cluster, node: NodeId) -> Stage {
@@ -44,14 +40,7 @@ fn write(cluster: &mut Cluster, node: NodeId, reads: [OpId; 2]) -> Stage {
         let Answer::Read { etag, .. } = answer else {
             panic!("{answer:?} is not a value");
         };
-        Item {
-            row,
-            condition: Some(Condition::Etag(etag)),
-            change: Some(ItemChange::Add(1)),
-            ttl: None,
-            keeps_ttl: false,
-            read: false,
-        }
+        increment(row, Some(Condition::Etag(etag)))
     };
     let items: Vec<Item> = rows().into_iter().zip(reads).map(item).collect();
     let call = Call::new(
@@ -62,7 +51,7 @@ fn write(cluster: &mut Cluster, node: NodeId, reads: [OpId; 2]) -> Stage {
 }
 
 /// The commits of one client in each of three regions, in three minutes.
-fn commits(rules: Rules, further_ms: [u64; 3]) -> [u32; 3] {
+fn commits(rules: Rules, further_ms: [u64; 3]) -> [usize; 3] {
     let cluster = &mut with_slow_links(rules, further_ms).cluster;
     let nodes = [0, 1, 2].map(NodeId);
     let (mut stages, mut commits) = (nodes.map(|it| read(cluster, it)), [0; 3]);
@@ -75,7 +64,7 @@ fn commits(rules: Rules, further_ms: [u64; 3]) -> [u32; 3] {
                     stages[at] = write(cluster, node, ids);
                 }
                 Stage::Writing(id) if cluster.outcomes.contains_key(&id) => {
-                    commits[at] += u32::from(cluster.outcomes.remove(&id).unwrap().1.is_ok());
+                    commits[at] += usize::from(cluster.outcomes.remove(&id).unwrap().1.is_ok());
                     stages[at] = read(cluster, node);
                 }
                 _ => {}
@@ -83,11 +72,6 @@ fn commits(rules: Rules, further_ms: [u64; 3]) -> [u32; 3] {
         }
     }
     commits
-}
-
-fn is_fair(commits: [u32; 3]) -> bool {
-    let total: u32 = commits.iter().sum();
-    total > 0 && commits.iter().all(|it| it * 5 >= total)
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use hansa_consistency::key::{NodeId, OpId};
+use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::transaction::{Call, Item, ItemChange};
+use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
 use hansa_consistency::unstable::{Command, Request};
 
 use crate::support::cluster::Cluster;
@@ -24,6 +24,22 @@ const STALL: Duration = Duration::from_secs(15);
 const STALL_WITH_PUTS: Duration = STALL.saturating_add(DEADLINE);
 
 const THREE_TRIPS: Duration = Duration::from_millis(3 * 720);
+
+/// The rows that all clients write.
+pub(super) fn rows() -> [Row; 2] {
+    ["registers/x", "registers/y"].map(|key| words::row(key, None).unwrap())
+}
+
+pub(super) fn increment(row: Row, condition: Option<Condition>) -> Item {
+    Item {
+        row,
+        condition,
+        change: Some(ItemChange::Add(1)),
+        ttl: None,
+        keeps_ttl: false,
+        read: false,
+    }
+}
 
 /// A client that adds to two rows, and retries until that has succeeded.
 struct Client {
@@ -69,19 +85,12 @@ impl Client {
 
     fn send(&self, cluster: &mut Cluster) -> OpId {
         let deadline = cluster.now + self.deadline;
-        let rows = ["registers/x", "registers/y"].map(|key| words::row(key, None).unwrap());
+        let rows = rows();
         if self.puts {
             let put = Command::Put(rows[0].clone(), "1".into());
             return cluster.ask(self.node, Request::new(put, Level::Strong, deadline));
         }
-        let items = rows.map(|row| Item {
-            row,
-            condition: None,
-            change: Some(ItemChange::Add(1)),
-            ttl: None,
-            keeps_ttl: false,
-            read: false,
-        });
+        let items = rows.map(|row| increment(row, None));
         let call = Call::new(items.iter().map(Item::target).collect(), deadline);
         cluster.transact(self.node, call, items.into())
     }

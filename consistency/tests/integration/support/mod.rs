@@ -45,6 +45,13 @@ pub(crate) use durable_disk::DurableDisk;
 pub(crate) use play::Play;
 pub(crate) use random::Random;
 
+/// Whether there were commits, and each client made at least a fifth of them.
+pub(crate) fn is_fair(commits: impl IntoIterator<Item = usize>) -> bool {
+    let commits = Vec::from_iter(commits);
+    let total: usize = commits.iter().sum();
+    total > 0 && commits.iter().all(|it| it * 5 >= total)
+}
+
 /// Whether the longest tests run at their full size, as they do in the release check.
 pub(crate) fn is_full_size() -> bool {
     std::env::var_os("FULL_SIZE_TESTS").is_some()
