@@ -1379,6 +1379,8 @@ rules! {
     CancelledCallKeepsClaims: Stories("contended");
     /// A node withdraws the claims of a failed condition while the client reads the rows again.
     RereadLosesPlace: Stories("contended");
+    /// A node of a new cluster issues a cursor from before its change history, which it then rejects as too old.
+    CursorBeforeHorizon: Stories("new_cluster");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

@@ -33,6 +33,7 @@ mod legacy;
 mod long_cut;
 mod many_shards;
 mod matrix;
+mod new_cluster;
 mod repaired;
 mod repeated_restores;
 mod replication;

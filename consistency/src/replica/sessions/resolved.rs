@@ -172,6 +172,17 @@ impl Resolved {
         resolved
     }
 
+    /// Treats timestamps from before the store's history as unknown, because a cursor with them would be rejected as too old. The clock of a
+    /// new node counts up from zero until the node has compared its time with its peers.
+    fn clear_times_before_horizon(&mut self) {
+        if self.times.newest() < self.horizon {
+            (self.times, self.held) = (self.each(|_, _| Hlc::ZERO), None);
+        }
+        if self.on_every_replica < self.horizon {
+            self.on_every_replica = Hlc::ZERO;
+        }
+    }
+
     /// Returns a copy of `times` with `of` applied to each timestamp. The rebalancing stage stays the same.
     pub(crate) fn each(&self, of: impl Fn(RegionId, Hlc) -> Hlc) -> Context {
         self.times.map_times(of)
@@ -215,10 +226,16 @@ impl Replica {
         if level == unstable::ChangeLevel::EventualByKey || resolved.is_strong {
             self.pass_late_writers(&mut resolved);
         }
-        Ok(match level.is_stable() {
-            true => self.stable(now, resolved, level),
-            false => resolved,
-        })
+        if level.is_stable() {
+            resolved = self.stable(now, resolved, level);
+        }
+        // A horizon in the future comes from a wrong clock. Its readers must get an error, instead of waiting until that time.
+        if resolved.horizon <= self.clock.moment(now)
+            && !self.rules.broken(Mutant::CursorBeforeHorizon)
+        {
+            resolved.clear_times_before_horizon();
+        }
+        Ok(resolved)
     }
 
     /// The shards of a keyspace whose changes this node serves. Fails if this node cannot serve a stream of the keyspace.

@@ -228,9 +228,25 @@ impl Cluster {
         rules: Rules,
         topology: Topology,
     ) -> Cluster {
+        let mut cluster = Cluster::unstarted(format, retention, rules, topology);
+        for node in Vec::from_iter(cluster.machines.keys().copied()) {
+            cluster.start(node);
+        }
+        cluster.run_until(cluster.now + Duration::from_secs(3));
+        cluster.notes.clear();
+        cluster
+    }
+
+    /// Like `in_format`, but no node has started yet.
+    pub(crate) fn unstarted(
+        format: u8,
+        retention: Retention,
+        rules: Rules,
+        topology: Topology,
+    ) -> Cluster {
         let topology = Arc::new(topology);
         let nodes: Vec<NodeId> = topology.regions.values().flatten().copied().collect();
-        let mut cluster = Cluster {
+        Cluster {
             machines: nodes.iter().map(|n| (*n, Machine::new(*n))).collect(),
             joined: BTreeMap::new(),
             topology,
@@ -246,13 +262,7 @@ impl Cluster {
             rules,
             retention,
             sends_early: false,
-        };
-        for node in nodes {
-            cluster.start(node);
         }
-        cluster.run_until(cluster.now + Duration::from_secs(3));
-        cluster.notes.clear();
-        cluster
     }
 
     /// The region of a node.

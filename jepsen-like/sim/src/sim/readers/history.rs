@@ -199,8 +199,12 @@ impl HistoryBound {
         }
     }
 
-    /// Reads from the oldest cursor that a node must accept. Returns the violation, if any.
+    /// Tries a node's own newest cursor, and the oldest cursor that it must accept. Returns the violation, if any.
     pub(super) fn probe(&self, node: &Node, resolved: &Resolved, now_us: u64) -> Option<String> {
+        let horizon = Cursor::now(resolved).predates_store(resolved);
+        if horizon.is_some_and(|it| it <= Hlc::from_ms(node.now(now_us).wall_ms)) {
+            return Some(format!("R6: node {} rejects its own cursor", node.id.0));
+        }
         if awaits_history(node, resolved) {
             return None;
         }
