@@ -98,6 +98,9 @@ struct ChangesQuery {
     is_log: bool,
     /// The timestamps of the cursor in the request.
     passed: Context,
+    arrived: Instant,
+    /// Whether the call has waited for the stable time, here or at other nodes.
+    has_waited: bool,
     /// The three deadlines: for a change to arrive, for this node to catch up with the cursor, and for the whole call.
     waits_until: Instant,
     covered_by: Instant,
@@ -109,9 +112,10 @@ enum FeedRead {
     Page(Page, Arc<Tip>),
     /// This node has not caught up with the cursor yet.
     Behind(Cursor, Arc<Tip>),
-    /// There is no tip to start from yet, because the node is waiting for these nodes. Without nodes, the feed is starting or
-    /// restarting.
-    NoTip(Vec<NodeId>),
+    /// The feed is starting or restarting.
+    NoTip,
+    /// The stable time is unknown, because the node is waiting for these nodes.
+    NoStableTime(Vec<NodeId>),
     /// The feed is scanning for the expirations after the cursor.
     AwaitsEnds,
 }
@@ -287,11 +291,12 @@ impl Edge {
             let closing = self.streams.changes.closing.notified();
             self.check_accepts_clients()?;
             let (now, look) = (Instant::now(), self.look(feed, wanted).await?);
+            wanted.has_waited |= matches!(look, FeedRead::NoStableTime(_));
             let advances = match &look {
                 FeedRead::Page(page, _) => {
                     page.has_news() || page.more || wanted.start.reads_rows()
                 }
-                FeedRead::Behind(..) | FeedRead::NoTip(_) | FeedRead::AwaitsEnds => false,
+                _ => false,
             };
             if !advances {
                 self.check_stores_changes(&wanted.filter)?;
@@ -300,9 +305,15 @@ impl Edge {
             let _interest =
                 matches!(look, FeedRead::Behind(..)).then(|| feed.demand.follow(Bytes::new()));
             let (bell, until) = match look {
-                FeedRead::NoTip(nodes) if now >= wanted.deadline => return Err(self.no_tip(&nodes)),
-                FeedRead::AwaitsEnds if now >= wanted.deadline => return Err(late()),
-                FeedRead::NoTip(_) | FeedRead::AwaitsEnds => (moved, wanted.deadline),
+                FeedRead::NoStableTime(nodes) if now >= wanted.deadline => {
+                    return Err(self.no_stable_time(&nodes));
+                }
+                FeedRead::NoTip | FeedRead::AwaitsEnds if now >= wanted.deadline => {
+                    return Err(late());
+                }
+                FeedRead::NoTip | FeedRead::NoStableTime(_) | FeedRead::AwaitsEnds => {
+                    (moved, wanted.deadline)
+                }
                 FeedRead::Behind(cursor, tip) if !tip.resolved.is_stable => {
                     wanted.start = Start::Cursor(cursor);
                     (moved, wanted.covered_by)
@@ -311,6 +322,16 @@ impl Edge {
                     return Ok((Page::empty(cursor), tip));
                 }
                 FeedRead::Behind(..) => (moved, wanted.waits_until),
+                FeedRead::Page(_, tip)
+                    if wanted.has_waited && matches!(wanted.start, Start::Now) =>
+                {
+                    let page = page_before_wait(&tip.resolved, wanted.arrived.elapsed());
+                    if now >= wanted.waits_until {
+                        return Ok((page, tip));
+                    }
+                    wanted.start = Start::Cursor(page.cursor);
+                    continue;
+                }
                 FeedRead::Page(mut page, tip) => {
                     page.changes.retain(|it| it.current || !wanted.current_only);
                     let has_read_rows = wanted.start.reads_rows();
@@ -393,7 +414,7 @@ impl Edge {
     async fn look(&self, feed: &Arc<Feed>, wanted: &ChangesQuery) -> Result<FeedRead, Failure> {
         let (newest, cached) = feed.look(wanted.start.cursor().filter(|_| !wanted.is_log));
         let Some(tip) = newest else {
-            return Ok(FeedRead::NoTip(Vec::new()));
+            return Ok(FeedRead::NoTip);
         };
         let mut tip = tip.map_err(|it| self.stream_failure(&wanted.filter, it))?;
         if wanted.is_log {
@@ -417,7 +438,7 @@ impl Edge {
             Start::Now | Start::Rows | Start::Time(_)
                 if resolved.is_stable && resolved.times.is_empty() =>
             {
-                return Ok(FeedRead::NoTip(resolved.waits_for.clone()));
+                return Ok(FeedRead::NoStableTime(resolved.waits_for.clone()));
             }
             Start::Now => return Ok(FeedRead::Page(Page::empty(Cursor::now(resolved)), tip)),
             Start::Rows => Cursor::rows(resolved),
@@ -475,7 +496,7 @@ impl Edge {
         Ok(())
     }
 
-    fn no_tip(&self, waits_for: &[NodeId]) -> Failure {
+    fn no_stable_time(&self, waits_for: &[NodeId]) -> Failure {
         let names = self.names();
         let nodes: Vec<&str> = waits_for.iter().map(|it| names.node_name(*it)).collect();
         if nodes.is_empty() {
@@ -555,6 +576,8 @@ impl ChangesQuery {
                 .cursor()
                 .map(|it| it.times.clone())
                 .unwrap_or_default(),
+            arrived: now,
+            has_waited: false,
             start,
             filter,
             current_only: false,
@@ -563,6 +586,21 @@ impl ChangesQuery {
             covered_by: now + CHANGES_COVERED_WITHIN.min(most),
             deadline: now + budget,
         }
+    }
+}
+
+/// The empty first page of a stream that starts now, but has waited for the stable time. The stable time is never ahead of the present,
+/// so the page's cursor precedes the writes that were made during the wait.
+fn page_before_wait(resolved: &Resolved, waited: Duration) -> Page {
+    let stable_ms = resolved.times.newest().ms();
+    let start_ms = stable_ms.saturating_sub(waited.as_millis() as u64);
+    let mut cursor = Cursor::at(resolved, Hlc::from_ms(start_ms.max(1)));
+    if let Some(oldest) = cursor.predates_store(resolved) {
+        cursor = Cursor::at(resolved, Hlc(oldest.0 + 1));
+    }
+    Page {
+        more: true,
+        ..Page::empty(cursor)
     }
 }
 

@@ -120,6 +120,39 @@ async fn a_new_change_stream_at_level_stable_advances_after_a_node_is_force_remo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stable_stream_from_now_delivers_the_writes_made_while_it_waits_for_a_region() {
+    let mut cluster = with_shared_region(4);
+    // The stable time of a new cluster is unknown until every region has reported its progress.
+    cluster.stop(2).await;
+    let mut client = cluster.client(1).await;
+    client.put_when_there_is_a_quorum("before", "value").await;
+
+    let start = |wait_ms| {
+        let mut request = v1::ChangesRequest {
+            keyspace: KEYSPACE.to_owned(),
+            wait_ms,
+            ..v1::ChangesRequest::default()
+        };
+        let options = request.options.get_or_insert_default();
+        (options.level, options.deadline_ms) = (Level::Stable.into(), 60_000);
+        let mut kv = client.kv.clone();
+        tokio::spawn(async move { kv.changes(request).await.unwrap().into_inner() })
+    };
+    let calls = [0, 30_000].map(start);
+    until_metric(&cluster, 1, "hansa_changes_waiting", "", 2).await;
+    client.put_when_there_is_a_quorum("key-0", "value").await;
+    cluster.restart(2).await;
+
+    for call in calls {
+        let first = call.await.unwrap();
+        if first.changes.iter().all(|it| it.key != "key-0") {
+            follow(&cluster, 1, Level::Stable, first.cursor, 1).await;
+        }
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cursor_stays_valid_when_the_only_region_loses_a_node() {
     let mut cluster = with_shared_region(2);
     let start = until(async || page(&cluster, 0, Level::Eventual, From::Rows(false)).await).await;

@@ -58,7 +58,11 @@ impl Edge {
         // Box the large future, so that it does not enlarge the future of every waiting call.
         match Box::pin(self.gather(request, options, wanted, why)).await {
             Ok(served) => Ok(served),
-            Err(_) => local().await,
+            Err(_) => {
+                let mut wanted = wanted.clone();
+                wanted.has_waited = true;
+                self.read_here(options, wanted).await
+            }
         }
     }
 
@@ -75,7 +79,7 @@ impl Edge {
             .iter()
             .filter(|it| waits_for.contains(&it.node));
         (age > STABLE_ELSEWHERE_AFTER && awaited.any(|it| !it.reachable))
-            .then(|| self.no_tip(waits_for))
+            .then(|| self.no_stable_time(waits_for))
     }
 }
 
