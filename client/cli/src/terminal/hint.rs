@@ -74,7 +74,7 @@ fn of_level(reason: &str, hansa: &str) -> Option<String> {
             "repeat the command with a --level that this operation supports".to_owned()
         }
         "TOO_STALE" | "TOO_FAR" => format!(
-            "allow more staleness or latency in --level, or read with --level eventual; \
+            "read with --level eventual, or raise the bound if --level has one; \
                  `{hansa} status` shows the round-trip times"
         ),
         _ => return None,

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange, meet};
-use hansa_consistency::clock::Hlc;
+use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::{Found, Level};
@@ -51,7 +51,10 @@ pub(in crate::service) use self::wire::allow_for_waiting;
 use crate::driver::{ChangeSource, Tip, plain};
 use crate::failure::Failure;
 use crate::feed::{Feed, FeedKind, Feeds};
-use crate::limits::{CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX};
+use crate::limits::{
+    CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_REPLY_MARGIN,
+    CHANGES_START_MARGIN,
+};
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
 use crate::wire::ServedPage;
@@ -101,9 +104,10 @@ struct ChangesQuery {
     arrived: Instant,
     /// Whether the call has waited for the stable time, here or at other nodes.
     has_waited: bool,
-    /// The three deadlines: for a change to arrive, for this node to catch up with the cursor, and for the whole call.
+    /// The deadlines: for a change to arrive, for this node to catch up with the cursor, for the stable time, and for the whole call.
     waits_until: Instant,
     covered_by: Instant,
+    stable_by: Instant,
     deadline: Instant,
 }
 
@@ -305,15 +309,14 @@ impl Edge {
             let _interest =
                 matches!(look, FeedRead::Behind(..)).then(|| feed.demand.follow(Bytes::new()));
             let (bell, until) = match look {
-                FeedRead::NoStableTime(nodes) if now >= wanted.deadline => {
+                FeedRead::NoStableTime(nodes) if now >= wanted.stable_by => {
                     return Err(self.no_stable_time(&nodes));
                 }
+                FeedRead::NoStableTime(_) => (moved, wanted.stable_by),
                 FeedRead::NoTip | FeedRead::AwaitsEnds if now >= wanted.deadline => {
                     return Err(late());
                 }
-                FeedRead::NoTip | FeedRead::NoStableTime(_) | FeedRead::AwaitsEnds => {
-                    (moved, wanted.deadline)
-                }
+                FeedRead::NoTip | FeedRead::AwaitsEnds => (moved, wanted.deadline),
                 FeedRead::Behind(cursor, tip) if !tip.resolved.is_stable => {
                     wanted.start = Start::Cursor(cursor);
                     (moved, wanted.covered_by)
@@ -325,12 +328,10 @@ impl Edge {
                 FeedRead::Page(_, tip)
                     if wanted.has_waited && matches!(wanted.start, Start::Now) =>
                 {
-                    let page = page_before_wait(&tip.resolved, wanted.arrived.elapsed());
-                    if now >= wanted.waits_until {
-                        return Ok((page, tip));
-                    }
-                    wanted.start = Start::Cursor(page.cursor);
-                    continue;
+                    // Return the cursor before reading. After a failed read, another node would start at its own current time.
+                    let waited = wanted.arrived.elapsed();
+                    let page = page_before_wait(&tip.resolved, self.driver.now(), waited);
+                    return Ok((page, tip));
                 }
                 FeedRead::Page(mut page, tip) => {
                     page.changes.retain(|it| it.current || !wanted.current_only);
@@ -584,16 +585,17 @@ impl ChangesQuery {
             is_log: false,
             waits_until: now + wait.min(most),
             covered_by: now + CHANGES_COVERED_WITHIN.min(most),
+            stable_by: now + most.max(budget.saturating_sub(CHANGES_REPLY_MARGIN)),
             deadline: now + budget,
         }
     }
 }
 
-/// The empty first page of a stream that starts now, but has waited for the stable time. The stable time is never ahead of the present,
-/// so the page's cursor precedes the writes that were made during the wait.
-fn page_before_wait(resolved: &Resolved, waited: Duration) -> Page {
-    let stable_ms = resolved.times.newest().ms();
-    let start_ms = stable_ms.saturating_sub(waited.as_millis() as u64);
+/// The empty first page of a stream that starts now, but has waited for the stable time. Its cursor precedes the writes that were made
+/// during the wait.
+fn page_before_wait(resolved: &Resolved, now: Now, waited: Duration) -> Page {
+    let earlier = waited + CHANGES_START_MARGIN;
+    let start_ms = now.wall_ms.saturating_sub(earlier.as_millis() as u64);
     let mut cursor = Cursor::at(resolved, Hlc::from_ms(start_ms.max(1)));
     if let Some(oldest) = cursor.predates_store(resolved) {
         cursor = Cursor::at(resolved, Hlc(oldest.0 + 1));

@@ -234,7 +234,8 @@ impl Edge {
         let mut request = spec.changes(0, time.as_ref());
         (request.slices, request.keys_only) = (1, true);
         let left = deadline.saturating_sub(self.driver.monotonic());
-        let mut cursor = self.changes(request, Some(left)).await?.cursor;
+        request.options.get_or_insert_default().deadline_ms = (left.as_millis() as u32).max(1);
+        let mut cursor = self.changes(request, None).await?.cursor;
         if with_rows {
             cursor = self.with_rows(&spec.keyspace, cursor)?;
         }

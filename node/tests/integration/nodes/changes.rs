@@ -7,10 +7,11 @@ use hansa_node::store::Engine;
 use hansa_node::unstable::Settings;
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::{self, Level, TopologyRequest};
+use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 use crate::nodes::membership::{apply, give_up, setting, until_metric};
-use crate::nodes::support::{Cluster, KEYSPACE, until};
+use crate::nodes::support::{Client, Cluster, KEYSPACE, until};
 
 /// Starts a cluster in which each node has its own region, except that the last node is in the first node's region. Those two nodes divide
 /// that region's shards between them.
@@ -45,6 +46,23 @@ async fn page(
     };
     let reply = cluster.client(node).await.kv.changes(request).await?;
     Ok(reply.into_inner())
+}
+
+/// Sends the first request of a `stable` stream that starts now.
+fn start_stable(
+    client: &Client,
+    wait_ms: u32,
+    deadline_ms: u32,
+) -> JoinHandle<Result<v1::ChangesReply, Status>> {
+    let mut request = v1::ChangesRequest {
+        keyspace: KEYSPACE.to_owned(),
+        wait_ms,
+        ..v1::ChangesRequest::default()
+    };
+    let options = request.options.get_or_insert_default();
+    (options.level, options.deadline_ms) = (Level::Stable.into(), deadline_ms);
+    let mut kv = client.kv.clone();
+    tokio::spawn(async move { Ok(kv.changes(request).await?.into_inner()) })
 }
 
 /// Reads from a cursor until the stream has delivered this many keys that start with `key-`. Only temporary errors are allowed.
@@ -127,28 +145,68 @@ async fn a_stable_stream_from_now_delivers_the_writes_made_while_it_waits_for_a_
     let mut client = cluster.client(1).await;
     client.put_when_there_is_a_quorum("before", "value").await;
 
-    let start = |wait_ms| {
-        let mut request = v1::ChangesRequest {
+    let calls = [0, 30_000].map(|wait_ms| start_stable(&client, wait_ms, 60_000));
+    let create = v1::ConsumersRequest {
+        name: "totals".to_owned(),
+        action: Some(v1::consumers_request::Action::Create(v1::ConsumerSpec {
             keyspace: KEYSPACE.to_owned(),
-            wait_ms,
-            ..v1::ChangesRequest::default()
-        };
-        let options = request.options.get_or_insert_default();
-        (options.level, options.deadline_ms) = (Level::Stable.into(), 60_000);
-        let mut kv = client.kv.clone();
-        tokio::spawn(async move { kv.changes(request).await.unwrap().into_inner() })
+            level: Level::Stable.into(),
+            ..v1::ConsumerSpec::default()
+        })),
+        options: Some(v1::RequestOptions {
+            deadline_ms: 60_000,
+            ..v1::RequestOptions::default()
+        }),
+        ..v1::ConsumersRequest::default()
     };
-    let calls = [0, 30_000].map(start);
-    until_metric(&cluster, 1, "hansa_changes_waiting", "", 2).await;
+    let mut kv = client.kv.clone();
+    let creation = tokio::spawn(async move { kv.consumers(create).await });
+    until_metric(&cluster, 1, "hansa_changes_waiting", "", 3).await;
     client.put_when_there_is_a_quorum("key-0", "value").await;
+
+    // The wait outlasts the default deadline. Node 0 holds only some shards, so it also asks its neighbor.
+    let refused = start_stable(&cluster.client(0).await, 0, 0).await.unwrap();
+    let refusal = refused.unwrap_err();
+    assert!(refusal.message().contains("hears from"), "{refusal:?}");
     cluster.restart(2).await;
 
+    creation.await.unwrap().unwrap();
     for call in calls {
-        let first = call.await.unwrap();
-        if first.changes.iter().all(|it| it.key != "key-0") {
-            follow(&cluster, 1, Level::Stable, first.cursor, 1).await;
-        }
+        let first = call.await.unwrap().unwrap();
+        follow(&cluster, 1, Level::Stable, first.cursor, 1).await;
     }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stable_stream_that_has_waited_after_a_restart_does_not_start_before_the_region_went_away()
+ {
+    let mut cluster = with_shared_region(4);
+    let mut client = cluster.client(1).await;
+    // Each write takes about a second to become stable.
+    for (count, key) in (1..).zip(["old", "key-0", "key-1", "key-2"]) {
+        client.put_when_there_is_a_quorum(key, "value").await;
+        until(
+            async || match page(&cluster, 1, Level::Stable, From::TimeMs(1)).await {
+                Ok(page) if page.changes.len() >= count => Ok(()),
+                other => Err(format!("{other:?}")),
+            },
+        )
+        .await;
+    }
+    cluster.stop(2).await;
+    client.put_when_there_is_a_quorum("key-3", "value").await;
+    cluster.stop(1).await;
+    cluster.restart(1).await;
+
+    let client = cluster.client(1).await;
+    let call = start_stable(&client, 0, 60_000);
+    start_stable(&client, 0, 0).await.unwrap().unwrap_err();
+    cluster.restart(2).await;
+
+    let from = From::Cursor(call.await.unwrap().unwrap().cursor);
+    let next = page(&cluster, 1, Level::Stable, from).await.unwrap();
+    assert!(next.changes.iter().all(|it| it.key != "old"), "{next:?}");
     cluster.stop_all().await;
 }
 
