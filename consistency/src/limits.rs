@@ -231,6 +231,10 @@ pub(crate) const TOKEN_NODE_KEPT_MS: u64 = PEER_SILENT_MS + 2 * HEARTBEAT_IDLE_M
 /// replica's logs are not sealed.
 pub(crate) const STABLE_WITHOUT_MS: u64 = 10_000;
 
+/// A change stream that has waited for the stable timestamp starts this long before its request, in milliseconds, because a writer's clock
+/// can be behind.
+pub(crate) const STREAM_START_MARGIN_MS: u64 = 1000;
+
 /// The least interval between two stored samples of a peer's clock, in milliseconds. It adds to the staleness of an unreachable writer.
 pub(crate) const CLOCK_SAMPLE_MS: u64 = 100;
 

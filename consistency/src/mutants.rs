@@ -1381,6 +1381,12 @@ rules! {
     RereadLosesPlace: Stories("contended");
     /// A node of a new cluster issues a cursor from before its change history, which it then rejects as too old.
     CursorBeforeHorizon: Stories("new_cluster");
+    /// A stream that has waited for its first stable timestamp skips the writes made during the wait.
+    StreamStartsAfterWait: Stories("waiting_streams");
+    /// Such a stream subtracts its wait from the stable timestamp instead of the current time, and delivers old writes.
+    WaitCountsFromStableTime: Stories("waiting_streams");
+    /// Such a stream gets a cursor from before the node's change history, which the node then rejects as too old.
+    WaitReachesBeforeHorizon: Stories("waiting_streams");
 }
 
 /// The enabled mutant, if any. This type is empty unless the `mutants` feature is enabled.

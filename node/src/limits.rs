@@ -458,9 +458,6 @@ pub const CHANGES_WAIT_MAX_MS: u32 = 30_000;
 /// heartbeat intervals, the cursor is moved back to the node's position.
 pub const CHANGES_COVERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// A change stream that has waited for the stable time starts this long before its request, because a writer's clock can be behind.
-pub(crate) const CHANGES_START_MARGIN: Duration = Duration::from_secs(1);
-
 /// A request stops waiting for the stable time this long before its deadline, so that the reason reaches a node that has forwarded it.
 pub(crate) const CHANGES_REPLY_MARGIN: Duration = Duration::from_millis(250);
 

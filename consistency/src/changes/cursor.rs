@@ -8,12 +8,15 @@
 //! version u8 | keyspace u16 | length u8 | session token | while rows are read: 1, place | checksum u32
 //! ```
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::Page;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{ClusterId, KeyspaceId, NodeId, RegionId};
+use crate::limits::STREAM_START_MARGIN_MS;
 use crate::mutants::Mutant;
 use crate::replica::Resolved;
 use crate::session::{Context, SessionToken, TokenError};
@@ -70,6 +73,29 @@ impl Cursor {
     /// starts at its resolved timestamp instead.
     pub fn at(resolved: &Resolved, moment: Hlc) -> Cursor {
         Cursor::now(resolved).before(moment)
+    }
+
+    /// Like [`Cursor::now`], for a stream that has `waited` for its first stable timestamp. The cursor precedes the writes that were made
+    /// during the wait, but not the start of the store's history.
+    #[doc(hidden)]
+    pub fn before_wait(resolved: &Resolved, now: Now, waited: Duration) -> Cursor {
+        let rules = resolved.rules;
+        if rules.broken(Mutant::StreamStartsAfterWait) {
+            return Cursor::now(resolved);
+        }
+        // The stable timestamp can be much older than the request, for example after a restart during a region's outage.
+        let end_ms = match rules.broken(Mutant::WaitCountsFromStableTime) {
+            true => resolved.times.newest().ms(),
+            false => now.wall_ms,
+        };
+        let start_ms = end_ms.saturating_sub(waited.as_millis() as u64 + STREAM_START_MARGIN_MS);
+        let cursor = Cursor::at(resolved, Hlc::from_ms(start_ms.max(1)));
+        match cursor.predates_store(resolved) {
+            Some(oldest) if !rules.broken(Mutant::WaitReachesBeforeHorizon) => {
+                Cursor::at(resolved, Hlc(oldest.0 + 1))
+            }
+            _ => cursor,
+        }
     }
 
     /// Moves the cursor back to just before the writes at `moment`.
@@ -253,7 +279,7 @@ mod tests {
 
     const OURS: (ClusterId, KeyspaceId) = (ClusterId(7), KeyspaceId(3));
     const NOW: Now = Now {
-        monotonic: std::time::Duration::ZERO,
+        monotonic: Duration::ZERO,
         wall_ms: 1000,
     };
 

@@ -48,4 +48,5 @@ mod support;
 mod transaction_logs;
 mod transactions;
 mod unread;
+mod waiting_streams;
 mod zones;

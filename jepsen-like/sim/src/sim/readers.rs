@@ -14,7 +14,8 @@
 //!   `eventual` it is ordered only within each region. With `order_by_key`, it is ordered within each region and shard.
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
-//!   entries outside of rebalancing. This is checked even if no reader is that far behind. It also accepts its own newest cursor.
+//!   entries outside of rebalancing. This is checked even if no reader is that far behind. It also accepts the cursors that it
+//!   gives to new streams.
 //! - R7: at level `stable`, a majority of the shard's replicas in every region has a version by the time it is delivered.
 //!   With `writers_only`, this holds for every region that writes. Every replica has it by the time a backup reads it at that level.
 //! - R11: rebalancing does not shorten the change history. A reader may have to wait for it, but only in the stage `moved`. A new replica

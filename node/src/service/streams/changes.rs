@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowChange, meet};
-use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::Resolved;
 use hansa_consistency::request::{Found, Level};
@@ -53,7 +53,6 @@ use crate::failure::Failure;
 use crate::feed::{Feed, FeedKind, Feeds};
 use crate::limits::{
     CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_REPLY_MARGIN,
-    CHANGES_START_MARGIN,
 };
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
@@ -300,7 +299,10 @@ impl Edge {
                 FeedRead::Page(page, _) => {
                     page.has_news() || page.more || wanted.start.reads_rows()
                 }
-                _ => false,
+                FeedRead::Behind(..)
+                | FeedRead::NoTip
+                | FeedRead::NoStableTime(_)
+                | FeedRead::AwaitsEnds => false,
             };
             if !advances {
                 self.check_stores_changes(&wanted.filter)?;
@@ -330,7 +332,11 @@ impl Edge {
                 {
                     // Return the cursor before reading. After a failed read, another node would start at its own current time.
                     let waited = wanted.arrived.elapsed();
-                    let page = page_before_wait(&tip.resolved, self.driver.now(), waited);
+                    let cursor = Cursor::before_wait(&tip.resolved, self.driver.now(), waited);
+                    let page = Page {
+                        more: true,
+                        ..Page::empty(cursor)
+                    };
                     return Ok((page, tip));
                 }
                 FeedRead::Page(mut page, tip) => {
@@ -588,21 +594,6 @@ impl ChangesQuery {
             stable_by: now + most.max(budget.saturating_sub(CHANGES_REPLY_MARGIN)),
             deadline: now + budget,
         }
-    }
-}
-
-/// The empty first page of a stream that starts now, but has waited for the stable time. Its cursor precedes the writes that were made
-/// during the wait.
-fn page_before_wait(resolved: &Resolved, now: Now, waited: Duration) -> Page {
-    let earlier = waited + CHANGES_START_MARGIN;
-    let start_ms = now.wall_ms.saturating_sub(earlier.as_millis() as u64);
-    let mut cursor = Cursor::at(resolved, Hlc::from_ms(start_ms.max(1)));
-    if let Some(oldest) = cursor.predates_store(resolved) {
-        cursor = Cursor::at(resolved, Hlc(oldest.0 + 1));
-    }
-    Page {
-        more: true,
-        ..Page::empty(cursor)
     }
 }
 

@@ -199,10 +199,15 @@ impl HistoryBound {
         }
     }
 
-    /// Tries a node's own newest cursor, and the oldest cursor that it must accept. Returns the violation, if any.
+    /// Tries the cursors that a node gives to new streams, and the oldest cursor that it must accept. Returns the violation, if any.
     pub(super) fn probe(&self, node: &Node, resolved: &Resolved, now_us: u64) -> Option<String> {
-        let horizon = Cursor::now(resolved).predates_store(resolved);
-        if horizon.is_some_and(|it| it <= Hlc::from_ms(node.now(now_us).wall_ms)) {
+        let (now, whole_run) = (node.now(now_us), Duration::from_micros(now_us));
+        let issued = [
+            Cursor::now(resolved),
+            Cursor::before_wait(resolved, now, whole_run),
+        ];
+        let horizon = issued.iter().find_map(|it| it.predates_store(resolved));
+        if horizon.is_some_and(|it| it <= Hlc::from_ms(now.wall_ms)) {
             return Some(format!("R6: node {} rejects its own cursor", node.id.0));
         }
         if awaits_history(node, resolved) {
