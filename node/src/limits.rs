@@ -224,6 +224,11 @@ pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 /// descriptors. A connection costs one descriptor, and up to [`CONNECTION_WINDOW_BYTES`] of unread data.
 pub const CLIENT_CONNECTIONS_MAX: usize = 16_384;
 
+/// The most bytes that one read takes from a connection of the HTTP or DynamoDB listener. hyper doubles a connection's buffer whenever a
+/// read fills it, up to about 400 KiB, and an idle connection keeps that buffer. Reads of this size never fill a buffer of 16 KiB.
+/// hyper's own limit on the buffer would also reject requests with large headers.
+pub(crate) const HTTP_READ_BYTES_MAX: usize = 12 << 10;
+
 /// Concurrent peer connections of one node. Further connections are closed. Each peer needs two, because it may reconnect before its old
 /// connection is closed. Peers also get at most a quarter of the process's file descriptors.
 pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;

@@ -32,8 +32,8 @@ use crate::access::{Credentials, Who};
 use crate::certs::Certs;
 use crate::http::probes::Accepted;
 use crate::limits::{
-    CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, METRICS_CONNECTIONS_MAX,
-    PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS, TRANSFER_PERIOD,
+    CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, HTTP_READ_BYTES_MAX,
+    METRICS_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS, TRANSFER_PERIOD,
 };
 use crate::metrics::Metrics;
 
@@ -292,7 +292,9 @@ impl axum::serve::Listener for Bounded {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        std::future::poll_fn(|context| self.poll_accept(context)).await
+        let (mut connection, from) = std::future::poll_fn(|it| self.poll_accept(it)).await;
+        connection.read_bytes_max = HTTP_READ_BYTES_MAX;
+        (connection, from)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -329,6 +331,8 @@ pub(super) struct Connection {
     periods: Interval,
     /// The node's count of rejections by the memory budget at the start of the period.
     rejections: u64,
+    /// The most bytes that one read returns.
+    read_bytes_max: usize,
 }
 
 impl Connection {
@@ -338,6 +342,7 @@ impl Connection {
         Connection {
             periods,
             rejections: counted.metrics.memory_rejections.get(),
+            read_bytes_max: usize::MAX,
             stream,
             shown,
             counted,
@@ -396,7 +401,15 @@ impl AsyncRead for Connection {
         this.check_expiry(context)?;
         let (shown, before) = (&this.shown, into.filled().len());
         ready!(shown.read_ahead.poll_ready(context, &shown.transfers));
-        ready!(Pin::new(&mut this.stream).poll_read(context, into))?;
+        let stream = Pin::new(&mut this.stream);
+        if into.remaining() <= this.read_bytes_max {
+            ready!(stream.poll_read(context, into))?;
+        } else {
+            let mut part = ReadBuf::new(into.initialize_unfilled_to(this.read_bytes_max));
+            ready!(stream.poll_read(context, &mut part))?;
+            let read = part.filled().len();
+            into.advance(read);
+        }
         shown.read_ahead.count(into.filled().len() - before);
         Poll::Ready(Ok(()))
     }
@@ -468,6 +481,28 @@ mod tests {
         metrics.memory_rejections.inc();
         let read = tokio::time::timeout(3 * TRANSFER_PERIOD, served.read(&mut byte)).await;
         assert_eq!(read.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn an_http_connection_returns_a_large_body_in_small_reads() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut bounded = Bounded::new(listener, "metrics", 1, &metrics(), None).unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let (mut served, _) = axum::serve::Listener::accept(&mut bounded).await;
+        let body: Vec<u8> = (0..1 << 18).flat_map(u32::to_be_bytes).collect();
+        let receive = async {
+            let (mut received, mut largest) = (Vec::with_capacity(body.len()), 0);
+            while received.len() < body.len() {
+                largest = largest.max(served.read_buf(&mut received).await.unwrap());
+            }
+            (received, largest)
+        };
+        let (sent, (received, largest)) = tokio::join!(client.write_all(&body), receive);
+        sent.unwrap();
+        assert!(received == body);
+        assert_eq!(largest, HTTP_READ_BYTES_MAX);
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@
 //! | [`floods`] | Builds the floods |
 //! | [`definitions`] | Lists the calls of each API |
 //! | [`examples`] | The examples of a call, and the node that stores their data |
+//! | [`idle`] | Checks the memory of the idle node, also with many open connections |
 //! | [`native`], [`tables`] | The examples of the native calls and of the DynamoDB operations |
 //! | [`probes`] | Combines examples and floods into the requests of a call |
 //! | [`wave`] | Sends a wave, checks its replies, and measures the node |
@@ -22,13 +23,13 @@ use hansa_client::{Certs, Client};
 use super::cli::{PATIENCE, retry};
 use super::runner::{Op, Plan, Run, Stage, stop_cluster};
 use super::{CLUSTER, Options, keyspace_text};
-use crate::cluster::process::Memory;
 use crate::dynamodb::own_keyspaces;
 
 mod connection;
 mod definitions;
 mod examples;
 mod floods;
+mod idle;
 mod native;
 mod probes;
 mod tables;
@@ -36,7 +37,8 @@ mod wave;
 
 use connection::Api;
 use definitions::Call;
-use examples::Node;
+use examples::{Node, User};
+use probes::Probe;
 use wave::{Clients, Gauge, SMALL_DEADLINE, SMALL_KEYSPACE};
 
 /// The memory that a node may use in addition to its cache. `docs/operate/sizing.md` states this bound.
@@ -47,9 +49,6 @@ const CACHE: &str = "16MiB";
 const CACHE_MIB: u64 = 16;
 
 const BOUND_BYTES: u64 = (CACHE_MIB + MEMORY_ABOVE_CACHE_MIB) << 20;
-
-/// The memory that the node may keep after the last request, for its write buffers, other caches and background tasks.
-const IDLE_BYTES_MAX: u64 = (CACHE_MIB + MEMORY_ABOVE_CACHE_MIB / 2) << 20;
 
 const RULES: &str = r#"
 roles.heavy = [{ may = ["read", "write", "tables", "metrics", "operate", "backup", "erase", "audit", "access"] }]
@@ -119,18 +118,8 @@ async fn test(stage: &mut Stage, selection: &Selection) -> Result<()> {
         failed.join(",")
     );
     drop(test);
-    let process = process_id(stage)?;
-    let released = retry(async || {
-        let bytes = Memory::of(process)?.anonymous;
-        ensure!(
-            bytes <= IDLE_BYTES_MAX,
-            "VIOLATED memory_is_released: the idle node keeps {} MiB, but may keep {} MiB",
-            bytes >> 20,
-            IDLE_BYTES_MAX >> 20
-        );
-        Ok(bytes)
-    });
-    println!("ok  the idle node keeps {} MiB", released.await? >> 20);
+    let kept = idle::released(process_id(stage)?).await?;
+    println!("ok  the idle node keeps {} MiB", kept >> 20);
     Ok(())
 }
 
@@ -203,7 +192,20 @@ impl Test {
             peak.0 >> 20,
             peak.1
         );
+        if let Some(name) = idle::example_of(&call.name) {
+            let probe = probes.iter().find(|it| it.name == name);
+            let probe = probe.with_context(|| format!("no example is named `{name}`"))?;
+            self.keep_connections(stage, call, probe).await?;
+        }
         Ok(passed)
+    }
+
+    async fn keep_connections(&self, stage: &Stage, call: &Call, probe: &Probe) -> Result<()> {
+        let request = self.node.request(call, User::Heavy, &probe.body, false);
+        let kept = idle::released_with_connections(process_id(stage)?, &request).await?;
+        let (mib, count) = (kept >> 20, idle::CONNECTIONS);
+        println!("ok  the node keeps {mib} MiB with {count} idle connections");
+        Ok(())
     }
 
     /// Restarts the node, so that the memory of one request does not count against the following requests.
