@@ -6,8 +6,8 @@ use std::time::Duration;
 use hansa_consistency::mutants::Mutant;
 
 use super::stages::{
-    cut_often_in_isolation, forgotten_votes, late_writes, premature_confirmation, started_twice,
-    torn_often, votes_of_old_copy,
+    cut_often_in_isolation, forgotten_votes, late_writes, overlapping_majorities,
+    premature_confirmation, started_twice, torn_often, votes_of_old_copy,
 };
 use super::{Candidate, Cell, Levels, Nemesis, Planned, Recipe, Workload};
 
@@ -28,8 +28,6 @@ const MANY: usize = 40;
 const RELAXED: Duration = Duration::from_millis(60);
 /// A maximum client pause for frequent requests.
 const BRISK: Duration = Duration::from_millis(20);
-/// A maximum client pause that keeps commit groups full.
-const BUSY: Duration = Duration::from_millis(8);
 
 /// Returns all candidates: the process and disk mutants, and the core mutants that real processes must also expose.
 #[must_use]
@@ -100,6 +98,8 @@ fn staged() -> Vec<Candidate> {
     use Levels::{Eventual, Mixed, Strong};
     let unchecked_start = format!("{:?}", Mutant::IncarnationReused);
     let ignored_token = format!("{:?}", Mutant::StrongIgnoresToken);
+    let one_promise = format!("{:?}", Mutant::PrepareQuorumOne);
+    let ignored_promise = format!("{:?}", Mutant::PromiseIgnored);
     let on = |name, workload, levels, recipe, stage: Vec<Planned>| {
         let kinds: BTreeSet<Nemesis> = stage.iter().map(|it| it.of).collect();
         let kinds: Vec<Nemesis> = kinds.into_iter().collect();
@@ -116,6 +116,11 @@ fn staged() -> Vec<Candidate> {
         ..Workload::Counter.recipe()
     };
     let strong = |name, stage| on(name, Workload::Counter, Strong, steady, stage);
+    // Proposers that can reach each other forward their batches, and then rarely compete.
+    let rivals = |name| Candidate {
+        clients: SOME,
+        ..strong(name, overlapping_majorities())
+    };
     // Some writes wait for another region, but too few to block all clients. Keys rotate because a total can
     // distinguish only a limited number of increments.
     let acked = Recipe {
@@ -128,7 +133,11 @@ fn staged() -> Vec<Candidate> {
         cuts: true,
         ..staged
     };
-    let all = Workload::All.recipe();
+    // Use many keys, because a later write to a torn row can repair it.
+    let all = Recipe {
+        keys: 20,
+        ..Workload::All.recipe()
+    };
     let torn = on("BatchTorn", Workload::All, Eventual, all, torn_often());
     let told = premature_confirmation();
     let told = on("ClaimsIgnored", Workload::Counter, Eventual, acked, told);
@@ -154,6 +163,7 @@ fn staged() -> Vec<Candidate> {
         },
         Candidate {
             slow_ms: SLOW_MS,
+            clients: SOME,
             ..cut(torn)
         },
         // The sequence file is written every 100 ms plus the sync time, so the lost writes must be more recent than
@@ -172,6 +182,8 @@ fn staged() -> Vec<Candidate> {
         cut(strong("ShortStoreAccepted", forgotten_votes(400))),
         strong("StartCounted", started_twice()),
         strong(&unchecked_start, votes_of_old_copy()),
+        rivals(&one_promise),
+        rivals(&ignored_promise),
         // The strong request must follow a session's write to the same key, before that write has reached a quorum.
         Candidate {
             clients: SOME,
@@ -188,8 +200,8 @@ fn staged() -> Vec<Candidate> {
 
 fn core() -> Vec<Candidate> {
     use Levels::{Session, Strong};
-    use Nemesis::{Flapping, FullPartition, Jitter, Kill, Pause, RegionIsolation, Reset};
-    use Workload::{Contended, Counter, CounterIds, Register, Sessions};
+    use Nemesis::{Flapping, Kill, Pause, RegionIsolation, Reset};
+    use Workload::{Contended, CounterIds, Register, Sessions};
     let of = |mutant: Mutant, workload, levels, nemeses: &[Nemesis]| {
         candidate(&format!("{mutant:?}"), workload, levels, nemeses)
     };
@@ -202,17 +214,6 @@ fn core() -> Vec<Candidate> {
         of(Mutant::NoDedup, CounterIds, Strong, &[Reset, Kill]),
         of(Mutant::DoubleBallot, Contended, Strong, &[Flapping]),
         of(Mutant::ReadQuorumOne, Contended, Strong, &[RegionIsolation]),
-        of(
-            Mutant::PrepareQuorumOne,
-            Contended,
-            Strong,
-            &[FullPartition],
-        ),
-        // Only a read-modify-write reveals a lost value, and only under contention.
-        Candidate {
-            think: BUSY,
-            ..of(Mutant::PromiseIgnored, Counter, Strong, &[Jitter])
-        },
         stranded(Mutant::TokenReplaced),
         stranded(Mutant::SessionServedUncovered),
         of(

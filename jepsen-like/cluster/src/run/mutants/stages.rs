@@ -88,6 +88,14 @@ pub(super) fn late_writes() -> Vec<Planned> {
     Stage::default().begin(300, Nemesis::Delay, &late).0
 }
 
+/// A and C are cut off from each other. Each chooses values with B, which only B's promise reveals to the other.
+pub(super) fn overlapping_majorities() -> Vec<Planned> {
+    let cut = between(A, C, Wire::Blackhole);
+    Stage::default()
+        .begin(300, Nemesis::PartialPartition, &cut)
+        .0
+}
+
 /// A starts twice from the same copy of its data. B knows of the first start, but replies late and returns A's log even
 /// later. In between, B is cut off, so A and C form a majority in which neither knows the values that A and B chose.
 pub(super) fn started_twice() -> Vec<Planned> {
