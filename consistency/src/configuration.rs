@@ -87,6 +87,10 @@ pub const FORMAT_4: u8 = 4;
 #[doc(hidden)]
 pub const FORMAT_5: u8 = 5;
 
+/// The stored format that version 0.5.0 introduces.
+#[doc(hidden)]
+pub const FORMAT_6: u8 = 6;
+
 /// The ID under which a node's store votes on configurations. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 

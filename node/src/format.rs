@@ -11,12 +11,13 @@
 //! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
 //! | 4 | Loss marks in session tokens; log entries that stay in the journal; transactions; indexes; strong scans |
 //! | 5 | Log entries that the puts of a batch write share. New encodings of intents, transaction steps and strong operations: combined transactions, `keep_ttl`, and recovery without a narrower keyspace; shared frames for log messages |
+//! | 6 | Unique indexes that reject fields of another type |
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;
 
 /// The newest format of this version of Hansa.
-pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_5;
+pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_6;
 
 /// The environment variable that makes a development build act as the next version, for upgrade tests. The build then also reads and writes
 /// format `CURRENT + 1`. A release build rejects the variable.

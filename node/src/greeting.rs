@@ -419,33 +419,38 @@ mod tests {
     }
 
     #[test]
-    fn format_5_replaces_format_4_when_no_node_holds_it_back() {
+    fn each_format_replaces_the_previous_one_when_no_node_holds_it_back() {
         let opened = Opened {
             incarnation: 1,
             start: 1,
             lost: false,
         };
-        // `format_max`, the newest format that the last peer reads, and the format that this node then writes.
-        for (most, last, expected) in [(None, 4, 4), (Some(4), 5, 4), (None, 5, 5)] {
-            let names = names();
-            let greeting = Greeting::new(&names, NodeId(0), opened, started(Some(4), 2, most));
-            for ((node, _), newest_format) in names.members().skip(1).zip([5, last]) {
-                assert!(!greeting.writes_format_5());
-                let hello = PeerHello {
-                    format_version: 4,
-                    newest_format,
-                    ..PeerHello::default()
-                };
-                greeting.heard(node, &hello);
+        for new in FORMAT_5..=format::CURRENT {
+            let old = new - 1;
+            // `format_max`, the newest format that the last peer reads, and the format that this node then writes.
+            for (most, last, expected) in
+                [(None, old, old), (Some(old), new, old), (None, new, new)]
+            {
+                let (names, formats) = (names(), started(Some(old.into()), 2, most));
+                let greeting = Greeting::new(&names, NodeId(0), opened, formats);
+                for ((node, _), newest) in names.members().skip(1).zip([new, last]) {
+                    assert_eq!(greeting.written_format(), old);
+                    let hello = PeerHello {
+                        format_version: old.into(),
+                        newest_format: newest.into(),
+                        ..PeerHello::default()
+                    };
+                    greeting.heard(node, &hello);
+                }
+                let (hello, announced) = (greeting.hello(), most.unwrap_or(format::CURRENT));
+                assert_eq!(hello.format_version, u32::from(expected), "{most:?} {last}");
+                assert_eq!(hello.newest_format, u32::from(announced));
+                assert_eq!(greeting.writes_format_5(), expected >= FORMAT_5);
+                assert_eq!(greeting.cluster_writes(new), Some(expected == new));
+                assert_eq!(greeting.cluster_writes(old), Some(true));
             }
-            let hello = greeting.hello();
-            assert_eq!(hello.format_version, expected, "{most:?} {last}");
-            assert_eq!(hello.newest_format, u32::from(most.unwrap_or(FORMAT_5)));
-            assert_eq!(greeting.writes_format_5(), expected == 5);
-            assert_eq!(greeting.cluster_writes(FORMAT_5), Some(expected == 5));
-            assert_eq!(greeting.cluster_writes(FORMAT_4), Some(true));
+            assert_eq!(started(Some(new.into()), 2, Some(old)).written(), new);
         }
-        assert_eq!(started(Some(5), 2, Some(4)).written(), 5);
     }
 
     #[test]

@@ -9,8 +9,8 @@ use anyhow::{Context, ensure};
 use crate::test_build::target;
 use crate::tool;
 
-/// The commit of release 0.3.0.
-const COMMIT: &str = "65162eca9e8c1c6d93e8a483974544fd5a7dbdc0";
+/// The commit of release 0.4.0.
+const COMMIT: &str = "f209ddd222838978a9d2d8fa20a3687c18c2100d";
 
 /// Builds the release from Git's history, inside the target directory. Returns the path of the binary.
 pub(super) fn build(root: &Path) -> anyhow::Result<PathBuf> {
@@ -22,7 +22,7 @@ pub(super) fn build(root: &Path) -> anyhow::Result<PathBuf> {
     git.args(["--git-dir=.git", "archive", "--output"]);
     git.arg(&archive).arg(COMMIT).current_dir(root);
     tool::output(&mut git).with_context(|| {
-        format!("cannot read release 0.3.0: use a Git clone that has the commit {COMMIT}")
+        format!("cannot read release 0.4.0: use a Git clone that has the commit {COMMIT}")
     })?;
     let mut tar = Command::new("tar");
     tool::output(tar.arg("-xf").arg(&archive).current_dir(&folder))?;
@@ -34,7 +34,7 @@ pub(super) fn build(root: &Path) -> anyhow::Result<PathBuf> {
     let status = cargo.status().context("cannot start cargo")?;
     ensure!(
         status.success(),
-        "cannot build release 0.3.0 in {}",
+        "cannot build release 0.4.0 in {}",
         folder.display()
     );
     Ok(folder.join("target/release/hansa"))

@@ -9,7 +9,7 @@
 //! | [`probes`] | A workload that uses every feature on every shard, and checks that errors are true |
 //! | [`expected`] | The cells that are known to fail, with their causes |
 //! | [`table`] | The table of results |
-//! | [`upgrade`] | A rolling upgrade from release 0.3.0, with rollbacks |
+//! | [`upgrade`] | A rolling upgrade from release 0.4.0, with rollbacks |
 //! | `manual.rs` | Generates the manual's table of available features |
 
 use std::fs;
@@ -27,7 +27,7 @@ use super::streams::Streams;
 use super::transactions::Transactions;
 use super::{CLUSTER, Options, indexes, streams, transactions};
 use crate::cluster::data;
-use crate::dynamodb::{AccessKey, own_keyspaces};
+use crate::dynamodb::own_keyspaces;
 use crate::target::Target as _;
 
 pub(crate) mod case;
@@ -160,19 +160,13 @@ pub(super) fn plan(options: &Options, layout: Layout, replicas: usize) -> Plan {
 }
 
 pub(super) async fn add_workloads(run: &mut Run, selection: &Selection) -> Result<()> {
-    let key = add_format_4_workloads(run, selection).await?;
-    add_format_5_workloads(run, selection, &key).await
-}
-
-/// Adds the workloads that release 0.3.0 supports. Returns the access key of their user.
-async fn add_format_4_workloads(run: &mut Run, selection: &Selection) -> Result<AccessKey> {
     run.stage.grant_access().await?;
     let stage = &run.stage;
     let key = stage.cli()?.access_key("app").await?;
     let probes = Probes::set_up(stage, &key, selection);
     if !selection.features.is_empty() {
         run.workloads.push(Box::new(probes.await?));
-        return Ok(key);
+        return Ok(());
     }
     let (probes, streams, transactions, indexes, ()) = tokio::try_join!(
         probes,
@@ -181,25 +175,14 @@ async fn add_format_4_workloads(run: &mut Run, selection: &Selection) -> Result<
         Indexes::set_up(stage),
         Indexes::create_item_index(stage),
     )?;
+    let tables = Tables::set_up(stage, &key).await?;
     run.workloads = vec![
         Box::new(probes),
         Box::new(streams),
         Box::new(transactions),
         Box::new(indexes),
+        Box::new(tables),
     ];
-    Ok(key)
-}
-
-/// Adds the DynamoDB workload, which requires that a retried write is applied once.
-async fn add_format_5_workloads(
-    run: &mut Run,
-    selection: &Selection,
-    key: &AccessKey,
-) -> Result<()> {
-    if selection.features.is_empty() {
-        let tables = Tables::set_up(&run.stage, key).await?;
-        run.workloads.push(Box::new(tables));
-    }
     Ok(())
 }
 

@@ -103,7 +103,7 @@ async fn until_delivered(keys: &[String], read: impl AsyncFn() -> Result<Vec<v1:
 async fn sessions_streams_by_key_and_consumers_continue_past_a_dead_node() {
     let mut cluster = start(None);
     for node in 0..4 {
-        until_metric(&cluster, node, "hansa_format_written", "", 5).await;
+        until_metric(&cluster, node, "hansa_format_written", "", 6).await;
     }
     let readers = [
         ("near", cluster.client(0).await),

@@ -1,13 +1,13 @@
-//! A rolling upgrade of the bad-day cluster from release 0.3.0, with two rollbacks. It follows `docs/operate/upgrade.md`.
+//! A rolling upgrade of the bad-day cluster from release 0.4.0, with two rollbacks. It follows `docs/operate/upgrade.md`.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
+use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 
-use super::{Selection, add_format_4_workloads, add_format_5_workloads, clear_folders, plan};
+use super::{Selection, add_workloads, clear_folders, plan};
 use crate::cluster::Version;
 use crate::features::cli::retry;
 use crate::features::runner::{Op, Run, Stage, Step, stop_cluster};
@@ -22,18 +22,15 @@ const LAYOUT: Layout = Layout {
     nodes_per_region: REPLICAS,
 };
 
-/// The time for which the load continues after the last restart. DynamoDB streams move to new shards within this time.
-const SWITCH_AFTERMATH: Duration = Duration::from_secs(60);
-
 /// Returns a step without a hold time. It still lasts until every probe has finished a round with the new mix of versions.
 fn deploy(version: Version, nodes: &[NodeIndex]) -> Step {
     Step::of([Op::Deploy(version, nodes.to_vec())]).lasting(Duration::ZERO)
 }
 
-/// Returns the steps after each of which the cluster must still write format 4, and the step that switches it to format 5.
+/// Returns the steps after each of which the cluster must still write format 5, and the step that switches it to format 6.
 fn steps() -> (Vec<Step>, Step) {
     use Version::{Current, Earlier};
-    let limited = Version::Limited(FORMAT_4);
+    let limited = Version::Limited(FORMAT_5);
     // Each zone has one node of every region.
     let zones = [[0, 3, 6], [1, 4, 7], [2, 5, 8]];
     let before = vec![
@@ -51,11 +48,7 @@ fn steps() -> (Vec<Step>, Step) {
         deploy(Current, &zones[0]),
         deploy(Current, &zones[1]),
     ];
-    let switch = Step {
-        aftermath: SWITCH_AFTERMATH,
-        ..deploy(Current, &zones[2])
-    };
-    (before, switch)
+    (before, deploy(Current, &zones[2]))
 }
 
 /// Upgrades a cluster that starts with the binary `earlier`, and prints a line for each step. Stops at the first failure. Returns whether
@@ -86,21 +79,17 @@ pub(crate) async fn run(
 }
 
 async fn upgrade(run: &mut Run, selection: &Selection) -> Result<()> {
-    let is_earlier = await_format(&run.stage, FORMAT_4).await;
-    is_earlier.context("pass the `hansa` binary of release 0.3.0 to --upgrade-from")?;
-    let key = add_format_4_workloads(run, selection)
-        .await
-        .context("Setup")?;
+    let is_earlier = await_format(&run.stage, FORMAT_5).await;
+    is_earlier.context("pass the `hansa` binary of release 0.4.0 to --upgrade-from")?;
+    add_workloads(run, selection).await.context("Setup")?;
     let (before, switch) = steps();
     for step in &before {
-        play(run, step, FORMAT_4).await?;
+        play(run, step, FORMAT_5).await?;
     }
-    play(run, &switch, FORMAT_5).await?;
-    let added = add_format_5_workloads(run, selection, &key).await;
-    added.context("Setup after the upgrade")?;
+    play(run, &switch, FORMAT_6).await?;
     // Each node must recover from a store that both versions have written.
     for region in 0..REGIONS {
-        play(run, &Step::of([Op::Crash(region)]), FORMAT_5).await?;
+        play(run, &Step::of([Op::Crash(region)]), FORMAT_6).await?;
     }
     let began = Instant::now();
     run.finish().await.print("Finish", began)
@@ -160,7 +149,7 @@ mod tests {
             [
                 Version::Earlier,
                 Version::Earlier,
-                Version::Limited(FORMAT_4),
+                Version::Limited(FORMAT_5),
                 Version::Current
             ]
         );
