@@ -141,7 +141,7 @@ impl Health {
             findings.push((Severity::Critical, what));
         }
         findings.sort_by_key(|(severity, _)| std::cmp::Reverse(*severity));
-        // Every node reports the problems of a unique index, a table or a restore.
+        // Every node reports the problems of a unique index, a table, a restore or a dropped keyspace.
         let mut seen = BTreeSet::new();
         findings.retain(|it| seen.insert(it.clone()));
         // If rebalancing requires two quorums, report the set of voters that can lose fewer regions.
@@ -440,6 +440,7 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     wrong.extend_from_slice(&reply.index_warnings);
     wrong.extend_from_slice(&reply.table_warnings);
     wrong.extend_from_slice(&reply.restore_warnings);
+    wrong.extend_from_slice(&reply.omission_warnings);
     critical.chain(wrong.into_iter().map(warning)).collect()
 }
 

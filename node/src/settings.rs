@@ -68,6 +68,8 @@ pub use self::topology::fleet::{Fleet, NodePool};
 pub use self::topology::names::{KeyspaceNames, Names, NodeNames};
 pub(crate) use self::topology::numbers::Reuse;
 pub use self::topology::protection::{KEYS_TYPE, Protection, Protections};
+#[doc(hidden)]
+pub use self::topology::requested::{KEEP_UNLISTED, RequestedTopology};
 pub use self::topology::zones::Zones;
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,

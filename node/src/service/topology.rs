@@ -55,7 +55,9 @@ use crate::greeting::Greeting;
 use crate::limits::{
     DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX, TOPOLOGY_VALUES_MAX,
 };
-use crate::settings::{ChangeRefused, Names, NodePool, Reuse, SettingsError, TopologySpec};
+use crate::settings::{
+    ChangeRefused, Names, NodePool, Place, Problem, RequestedTopology, Reuse, SettingsError,
+};
 
 /// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
 #[derive(Default)]
@@ -79,6 +81,8 @@ struct PlannedTopology {
     names: Names,
     description: Bytes,
     given_up: BTreeSet<NodeId>,
+    /// The keyspaces that the change drops without naming them.
+    omitted: Vec<String>,
     reply: v1::ApplyTopologyReply,
 }
 
@@ -113,16 +117,17 @@ fn wrong(field: &'static str) -> impl Fn(SettingsError) -> Failure {
     }
 }
 
-/// Computes the topology that results from applying a request to the current one.
+/// Computes the topology that results from applying a request to the current one. A file need not list the keyspaces in `protected`.
 fn plan_topology(
     names: &Names,
     fleet: &NodePool,
     request: &v1::ApplyTopologyRequest,
+    protected: &BTreeSet<String>,
     unable: &UnavailableVoters,
     now_ms: u64,
     mut reuse: Reuse,
 ) -> Result<PlannedTopology, Failure> {
-    let wanted = requested_topology(names, fleet, request)?;
+    let wanted = requested_topology(names, fleet, request, protected)?;
     let number = |name: &String| {
         names.node(name).ok_or_else(|| {
             Failure::invalid(
@@ -136,9 +141,10 @@ fn plan_topology(
         .iter()
         .map(number)
         .collect::<Result<_, _>>()?;
-    let (next, changes) = names
-        .applying(&wanted, &request.purge, now_ms, &reuse)
+    let (mut next, changes) = names
+        .applying(&wanted.spec, &request.purge, now_ms, &reuse)
         .map_err(|it| Failure::change_refused(it.to_string()))?;
+    wanted.omitted.iter().for_each(|it| next.mark_omitted(it));
     let given_up = reuse.given_up;
     let is_moving = may_move(names, &next, &given_up, unable)?;
     let is_kept = |names: &Names, name: &String| {
@@ -169,12 +175,14 @@ fn plan_topology(
             .chain(rate)
             .collect(),
         configuration_version: names.version(),
+        kept_keyspaces: wanted.kept,
         warnings: unused_rate.into_iter().collect(),
     };
     Ok(PlannedTopology {
         description: next.description().map_err(wrong("file"))?.into(),
         names: next,
         given_up,
+        omitted: wanted.omitted,
         reply,
     })
 }
@@ -233,7 +241,8 @@ fn requested_topology(
     names: &Names,
     fleet: &NodePool,
     request: &v1::ApplyTopologyRequest,
-) -> Result<TopologySpec, Failure> {
+    protected: &BTreeSet<String>,
+) -> Result<RequestedTopology, Failure> {
     if request.file.len() + request.set.iter().map(String::len).sum::<usize>() > TOPOLOGY_BYTES_MAX
         || request.set.len() + request.accept_loss.len() + request.purge.len() + request.leave.len()
             > TOPOLOGY_VALUES_MAX
@@ -253,20 +262,36 @@ fn requested_topology(
         );
         return Err(Failure::rejected(Reason::ConditionFailed, message).at("if_epoch"));
     }
-    let file = match (request.file.is_empty(), request.back) {
-        (true, false) => names.decided().clone(),
-        (true, true) => names.before_move(),
-        (false, false) => fleet
-            .parse(Path::new("file"), &request.file)
-            .map_err(wrong("file"))?,
-        (false, true) => {
+    let file = (!request.file.is_empty()).then_some((Path::new("file"), &*request.file));
+    let running = match (file, request.back) {
+        (_, false) => names.decided().clone(),
+        (None, true) => names.before_move(),
+        (Some(_), true) => {
             return Err(Failure::invalid(
                 "back",
                 "a rollback cannot be combined with a topology file; set either `file` or `back`",
             ));
         }
     };
-    fleet.with_values(&file, &request.set).map_err(wrong("set"))
+    let requested = fleet.requested(&running, file, &request.set, protected);
+    requested.map_err(|error| {
+        let is_of_override = |it: &Problem| matches!(it.place, Place::Flag(_));
+        match error.problems.iter().any(is_of_override) {
+            true => wrong("set")(error),
+            false => wrong("file")(error),
+        }
+    })
+}
+
+/// The error for a file that omits keyspaces while the catalog of DynamoDB tables cannot be read.
+fn unknown_tables(omitted: &[String], mut failure: Failure) -> Failure {
+    failure.message = format!(
+        "the file does not list the keyspaces {}, and this node cannot check whether DynamoDB tables use them: {}. Nothing was changed; \
+         try again, set `keep_unlisted_keyspaces = true`, or drop each keyspace by name",
+        omitted.join(", "),
+        failure.message
+    );
+    failure
 }
 
 /// The request that purges the dropped keyspaces whose retention has ended. It fails if the topology changes first, for example because an
@@ -353,6 +378,7 @@ impl Edge {
         &self,
         names: &Arc<Names>,
         request: &v1::ApplyTopologyRequest,
+        protected: BTreeSet<String>,
     ) -> Result<PlannedTopology, Failure> {
         let turn = Arc::clone(&self.topology.plan_turn).lock_owned().await;
         let (fleet, now_ms) = (self.fleet(names, &request.leave), self.driver.now().wall_ms);
@@ -362,7 +388,8 @@ impl Edge {
         let planned = spawn_blocking(move || {
             // The work continues if its request is cancelled, so it holds the turn.
             let _turn = turn;
-            let plan = |reuse| plan_topology(&names, &fleet, &request, &unable, now_ms, reuse);
+            let plan =
+                |reuse| plan_topology(&names, &fleet, &request, &protected, &unable, now_ms, reuse);
             let with_format_4 = Reuse {
                 is_supported: true,
                 writes_format_4: true,
@@ -387,8 +414,13 @@ impl Edge {
         names: &Arc<Names>,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<PlannedTopology, Failure> {
-        let mut next = self.plan_in_turn(names, request).await?;
+        let mut next = self.plan_in_turn(names, request, BTreeSet::new()).await?;
         self.check_can_configure()?;
+        if !next.omitted.is_empty() {
+            let used = self.keyspaces_of_tables().await;
+            let used = used.map_err(|it| unknown_tables(&next.omitted, it))?;
+            next = self.plan_in_turn(names, request, used).await?;
+        }
         self.check_site_topology(names, &next.names)?;
         self.check_force_removal(names, &next.given_up)?;
         self.reject_move_of_lost_keyspace(names, &next.names)?;
@@ -489,6 +521,7 @@ impl Edge {
                 description,
                 given_up,
                 reply,
+                ..
             } = self.validate(&before, request).await?;
             let change = Change::Topology {
                 topology: Arc::clone(next.topology()),
@@ -576,7 +609,7 @@ impl Edge {
 mod tests {
     use super::*;
     use crate::limits::DROPPED_KEPT_FOR;
-    use crate::settings::TOPOLOGY_EXAMPLE;
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
     #[test]
     fn dropped_keyspace_is_purged_when_its_retention_ends() {
@@ -590,6 +623,7 @@ mod tests {
             &file.names().unwrap(),
             &NodePool::default(),
             &drop,
+            &BTreeSet::new(),
             &UnavailableVoters::default(),
             7,
             Reuse::default(),
@@ -602,6 +636,7 @@ mod tests {
             &dropped,
             &NodePool::default(),
             &purge_due(&dropped, due_ms).unwrap(),
+            &BTreeSet::new(),
             &UnavailableVoters::default(),
             due_ms,
             Reuse::default(),

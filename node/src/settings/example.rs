@@ -115,6 +115,9 @@ pub const TOPOLOGY_EXAMPLE: &str = r#"# Topology of a Hansa cluster. Use the sam
 cluster_id = "example"
 epoch = 1
 
+# Without this setting, `hansa topology apply` drops the keyspaces that this file does not list.
+keep_unlisted_keyspaces = true
+
 # Each region lists its nodes, with the addresses at which other nodes and clients reach them.
 # Give each node of a region a zone, such as zone = "us-east-a", to keep the replicas of a shard in different zones.
 # Add serves = false to make a region a witness, which stores data and votes but does not serve clients.

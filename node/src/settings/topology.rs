@@ -13,7 +13,7 @@
 //! 4. `topology/numbers.rs`: assigning numbers to regions and nodes.
 //! 5. `topology/change.rs`: the differences between two topologies.
 //! 6. `topology/apply.rs`: the next topology, and the changes that a running cluster rejects.
-//! 7. `topology/values.rs`: overrides with `--set`.
+//! 7. `topology/requested.rs` and `topology/values.rs`: the keyspaces that a file does not list, and overrides with `--set`.
 //! 8. `topology/fleet.rs`: regions that specify only a node count.
 //! 9. `topology/dropped.rs`: dropped keyspaces.
 //! 10. `topology/protection.rs`: residency, read-only regions and encryption.
@@ -33,6 +33,7 @@ pub(super) mod names;
 pub(super) mod numbers;
 pub(super) mod protection;
 mod regional;
+pub(super) mod requested;
 mod size;
 mod tables;
 mod values;

@@ -4325,6 +4325,10 @@ pub struct StatusReply {
     /// skipped changes after a restore.
     #[prost(string, repeated, tag = "62")]
     pub restore_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A warning with advice for each keyspace that was dropped because a topology file did not list it, until its data
+    /// is deleted.
+    #[prost(string, repeated, tag = "63")]
+    pub omission_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7158,7 +7162,8 @@ pub struct JoinRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApplyTopologyRequest {
     /// The contents of a topology file, or empty to start from the current topology. The file's `epoch` and the
-    /// order of its entries are ignored.
+    /// order of its entries are ignored. A keyspace that the file does not list is dropped, unless DynamoDB tables use
+    /// it, or the file or `set` has `keep_unlisted_keyspaces=true`.
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
     /// Edits to apply on top of `file`, each in the form `PATH=VALUE`. A path is `keyspaces.NAME.FIELD`,
@@ -7208,6 +7213,9 @@ pub struct ApplyTopologyReply {
     /// that the plan was compared with.
     #[prost(uint64, tag = "3")]
     pub configuration_version: u64,
+    /// The keyspaces that stay although the file does not list them.
+    #[prost(string, repeated, tag = "4")]
+    pub kept_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A warning for each way in which the change blocks the uploads of edge sites, and for an unused `max_rate`.
     #[prost(string, repeated, tag = "20")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

@@ -226,6 +226,15 @@ pub(crate) fn note_lines(text: &str) {
     let _ = write_safely(&mut stderr, is_terminal, text.as_bytes());
 }
 
+/// Prints a question to standard error, and returns the next line of standard input without its line break.
+pub(crate) fn ask(question: &str) -> Result<String, Failure> {
+    note_lines(question);
+    let mut line = String::new();
+    let read = io::stdin().read_line(&mut line);
+    read.map_err(|error| Failure::local(format!("cannot read the confirmation: {error}")))?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 /// Writes bytes unchanged, except to a terminal, which must not execute the control sequences in users' keys, values and names.
 fn write_safely(stream: &mut impl Write, is_terminal: bool, bytes: &[u8]) -> io::Result<()> {
     match is_terminal {

@@ -113,7 +113,7 @@ impl TopologySpec {
             .collect()
     }
 
-    fn fields_of(&self, keyspace: &KeyspaceSettings) -> Fields {
+    pub(super) fn fields_of(&self, keyspace: &KeyspaceSettings) -> Fields {
         let own = self.protection(&keyspace.name);
         let read_only = Vec::from_iter(own.read_only).join(",");
         let ttl = keyspace.ttl.as_deref().and_then(ttl_from);
@@ -203,7 +203,8 @@ fn summary(fields: &Fields) -> String {
 
 impl Change {
     /// The path of the entry or field that differs.
-    pub(super) fn path(&self) -> &str {
+    #[doc(hidden)]
+    pub fn path(&self) -> &str {
         &self.path
     }
 

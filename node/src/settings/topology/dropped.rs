@@ -38,6 +38,9 @@ struct Keyspace {
     /// The topology epoch in which the keyspace was purged, if it was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     purged_in_epoch: Option<u64>,
+    /// Whether it was dropped only because a file did not list it. Versions before 0.5.0 remove this mark when they change the topology.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_omitted: bool,
 }
 
 impl Keyspace {
@@ -60,6 +63,7 @@ impl Keyspace {
             is_regional: false,
             kept_until_ms: None,
             purged_in_epoch: None,
+            is_omitted: false,
         }
     }
 
@@ -146,6 +150,40 @@ impl Dropped {
         all.filter_map(|it| Some((&*it.settings.name, it.kept_until_ms?)))
     }
 
+    /// A warning for each keyspace that a file has dropped by omission, until the keyspace is purged or restored.
+    pub(super) fn omission_warnings(&self, named: &TopologySpec) -> Vec<String> {
+        let warning = |it: &Keyspace| {
+            let all = self.among(named);
+            let settings = all.topology.keyspaces.get(it.number)?;
+            let name = &settings.name;
+            let options = all
+                .fields_of(settings)
+                .into_iter()
+                .filter_map(|(field, value)| {
+                    Some(match field {
+                        "type" => format!(" --type {}", value?),
+                        _ => format!(" --set {field}={}", value?),
+                    })
+                });
+            Some(format!(
+                "keyspace `{name}` was dropped because a topology file did not list it, and its data will be deleted 24 hours after the \
+                 drop; to bring it back, run `hansa keyspace create {name}{}`",
+                options.collect::<String>()
+            ))
+        };
+        let omitted = self
+            .0
+            .iter()
+            .filter(|it| it.is_omitted && it.kept_until_ms.is_some());
+        omitted.filter_map(warning).collect()
+    }
+
+    pub(super) fn mark_omitted(&mut self, name: &str) {
+        for it in self.0.iter_mut().filter(|it| it.is_kept_as(name)) {
+            it.is_omitted = true;
+        }
+    }
+
     /// Inserts the dropped keyspaces into a topology, so that each keyspace's position is its number. A purged keyspace has no regions, and
     /// gets a name that is not valid in a file, so that a new keyspace can use its old name.
     pub(super) fn among(&self, named: &TopologySpec) -> TopologySpec {
@@ -217,6 +255,7 @@ impl Dropped {
                     is_regional: all.regional.contains(&settings.name),
                     kept_until_ms: Some(now_ms + DROPPED_KEPT_FOR.as_millis() as u64),
                     purged_in_epoch: None,
+                    is_omitted: false,
                 }),
                 (Some(known), Some(named)) => {
                     let wanted = next
@@ -250,10 +289,10 @@ impl Dropped {
     /// Purges a dropped keyspace. This is idempotent until the keyspace becomes a placeholder. Fails if `next` has a keyspace of this name,
     /// even if an earlier keyspace of that name was purged.
     fn purge(&mut self, name: &str, next: &TopologySpec) -> Result<(), ChangeRefused> {
-        let stays = next.topology.keyspaces.iter().any(|it| it.name == name);
-        if stays || !self.names().any(|it| it == name) {
+        if next.has_keyspace(name) || !self.names().any(|it| it == name) {
             return Err(ChangeRefused::new(format!(
-                "cannot purge `{name}` because it is not a dropped keyspace; to purge a keyspace, remove it from the topology"
+                "cannot purge `{name}` because it is not a dropped keyspace; to purge a keyspace, remove it from the topology with \
+                 `--set keyspaces.{name}=none`"
             )));
         }
         for it in self.0.iter_mut().filter(|it| it.is_kept_as(name)) {
@@ -327,7 +366,7 @@ impl TopologySpec {
         &self,
         next: &TopologySpec,
     ) -> Result<TopologySpec, ChangeRefused> {
-        let stays = |name: &String| next.topology.keyspaces.iter().any(|it| it.name == *name);
+        let stays = |name: &String| next.has_keyspace(name);
         let is_in_parts = |name: &String| {
             let mut parts = self
                 .protections

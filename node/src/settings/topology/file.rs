@@ -49,6 +49,11 @@ struct TopologyFile {
     /// Version number of the topology, starting at 1. `hansa topology apply` increments the epoch for you. If you
     /// change the topology by editing the file and restarting all nodes, increment it yourself.
     epoch: u64,
+    /// Whether `hansa topology apply` keeps the keyspaces that this file does not list, such as those from `hansa keyspace
+    /// create`. Otherwise it drops them, unless DynamoDB tables use them. Versions before 0.5.0 reject a file with this key.
+    ///
+    /// Default: `false`
+    keep_unlisted_keyspaces: Option<bool>,
     /// The regions of the cluster. At least one region is required.
     #[serde(default)]
     regions: Vec<RegionFile>,
@@ -283,6 +288,7 @@ impl TopologySpec {
         let text = toml::to_string(&TopologyFile {
             cluster_id: self.topology.cluster_id.clone(),
             epoch: self.topology.epoch,
+            keep_unlisted_keyspaces: None,
             regions: self.topology.regions.iter().map(region).collect(),
             keyspaces: self.topology.keyspaces.iter().map(keyspace).collect(),
         });
@@ -357,6 +363,15 @@ impl NodePool {
     /// # Errors
     /// [`SettingsError`] with every problem found.
     pub fn parse(&self, path: &Path, text: &str) -> Result<TopologySpec, SettingsError> {
+        self.parse_for_change(path, text).map(|it| it.0)
+    }
+
+    /// Like [`NodePool::parse`], but also returns the value of `keep_unlisted_keyspaces`.
+    pub(super) fn parse_for_change(
+        &self,
+        path: &Path,
+        text: &str,
+    ) -> Result<(TopologySpec, bool), SettingsError> {
         size::check(text).map_err(|it| {
             it.at(Place::File {
                 path: path.to_owned(),
@@ -368,9 +383,10 @@ impl NodePool {
             let place = lines.place(&problem.field);
             problem.at(place)
         };
+        let keeps_unlisted = file.keep_unlisted_keyspaces == Some(true);
         let described = file.described(self).map_err(located)?;
         SettingsError::none_of(described.problems().into_iter().map(located).collect())?;
-        Ok(described)
+        Ok((described, keeps_unlisted))
     }
 }
 

@@ -247,6 +247,21 @@ impl Names {
         self.numbers.iter().flat_map(|it| it.dropped.kept())
     }
 
+    /// Records that a keyspace was dropped only because a file did not list it.
+    pub(crate) fn mark_omitted(&mut self, name: &str) {
+        if let Some(numbers) = &mut self.numbers {
+            numbers.dropped.mark_omitted(name);
+        }
+    }
+
+    /// A warning with advice for each dropped keyspace that only a file's omission has dropped, while its data is kept.
+    pub(crate) fn omission_warnings(&self) -> Vec<String> {
+        let numbers = self.numbers.iter();
+        numbers
+            .flat_map(|it| it.dropped.omission_warnings(&self.decided))
+            .collect()
+    }
+
     /// The names of the existing keyspaces, and of the dropped keyspaces whose names the configuration still has.
     pub(crate) fn known_keyspace_names(&self) -> BTreeSet<&str> {
         let dropped = self.numbers.iter().flat_map(|it| it.dropped.names());

@@ -9,7 +9,7 @@
 //! writes may have been acknowledged, and may exist nowhere else. See `docs/operate/recovery.md`.
 
 use std::fs;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ use crate::connect::described::set_regions;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
-use crate::terminal::output::{Output, note_lines};
+use crate::terminal::output::{Output, ask, note_lines};
 use crate::terminal::text::about;
 
 /// The name of the new cluster's topology file, in the backup directory.
@@ -247,13 +247,7 @@ fn heard_ms(statuses: &[StatusReply], node: &str) -> Option<u64> {
 fn confirm(id: &str, given: Option<String>) -> Result<(), Failure> {
     let given = match given {
         Some(given) => given,
-        None if io::stdin().is_terminal() => {
-            let mut line = String::new();
-            let _ = write!(io::stderr(), "Type the name of the cluster to continue: ");
-            let read = io::stdin().read_line(&mut line);
-            read.map_err(|error| Failure::local(format!("cannot read the confirmation: {error}")))?;
-            line.trim_end_matches(['\r', '\n']).to_owned()
-        }
+        None if io::stdin().is_terminal() => ask("Type the name of the cluster to continue: ")?,
         None => {
             let message = "cannot prompt for confirmation because standard input is not a terminal; pass \
                  the name of the cluster with --confirm";

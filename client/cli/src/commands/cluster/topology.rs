@@ -16,7 +16,7 @@
 //!
 //! 1. `args.rs`: the subcommands and their options.
 //! 2. This file: the current and target topologies, and the subcommands that print or compare them.
-//! 3. `effects.rs`: the side effects that a plan reports.
+//! 3. `effects.rs` and `preview.rs`: the side effects that a plan reports, and the warnings that precede a change.
 //! 4. `apply.rs`: applying a change and rolling it back.
 //! 5. `status.rs`: the progress of rebalancing.
 //! 6. `keyspaces.rs`: `hansa keyspace create` and `drop`, which are short forms of `apply`.
@@ -26,6 +26,7 @@ mod apply;
 pub(crate) mod args;
 mod effects;
 pub(crate) mod keyspaces;
+mod preview;
 mod status;
 mod weak_writes;
 
@@ -35,11 +36,13 @@ use std::path::Path;
 
 use hansa_client::admin::{ApplyTopologyRequest, DroppedKeyspace, TopologyMove};
 use hansa_client::{Admin, Error, ErrorKind};
-use hansa_dynamodb::admin::CATALOG_KEYSPACE;
-use hansa_node::settings::{Change, NodePool, Procedure, SettingsError, TopologySpec};
+use hansa_node::settings::{
+    Change, KEEP_UNLISTED, NodePool, Procedure, RequestedTopology, SettingsError, TopologySpec,
+};
 use serde_json::{Value as Json, json};
 
 use self::args::{TargetTopologyArgs, TopologyArgs, TopologyCommand};
+use self::preview::Preview;
 use crate::commands::local::config::wrong;
 use crate::connect::described::{described, fleet};
 use crate::connect::nodes::ReachableNodes;
@@ -52,6 +55,7 @@ type CommandOutput = (Json, String, Code);
 
 /// The topologies that the nodes of a cluster are running with.
 struct RunningTopology {
+    nodes: ReachableNodes,
     by_node: BTreeMap<String, NodeTopology>,
     /// The nodes that did not report their topology, each with the reason.
     unchecked: BTreeMap<String, String>,
@@ -73,6 +77,8 @@ struct NodeTopology {
     dropped: Vec<DroppedKeyspace>,
     /// The keyspaces that hold DynamoDB tables or their definitions, if the node serves that API.
     table_keyspaces: Vec<String>,
+    /// The levels from `hansa tune apply` that differ from those of the topology, by keyspace.
+    tuned_levels: BTreeMap<String, String>,
 }
 
 pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
@@ -81,7 +87,7 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let (json, text, code) = match &args.command {
         TopologyCommand::Show => show(&running.await?)?,
         TopologyCommand::Plan(wanted) => {
-            plan(&args.reach, &TargetTopology::read(wanted)?, &running.await?).await?
+            plan(&TargetTopology::read(wanted)?, &running.await?).await?
         }
         TopologyCommand::Apply(wanted) => return apply::run(&args.reach, wanted, output).await,
         TopologyCommand::Status => status::status(&running.await?)?,
@@ -93,7 +99,7 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
                     let json = json!({"differing": [], "unchecked": running.unchecked});
                     (json, format!("differs from the file: {error}\n"), Code::No)
                 }
-                wanted => drift(&wanted.map_err(wrong)?, &running),
+                listed => drift(&file, &listed.map_err(wrong)?, &running),
             }
         }
     };
@@ -120,21 +126,30 @@ impl File<'_> {
     fn among(&self, pool: &NodePool) -> Result<TopologySpec, SettingsError> {
         pool.parse(self.path, &self.text)
     }
+
+    fn source(&self) -> (&Path, &str) {
+        (self.path, &self.text)
+    }
 }
 
 /// The requested topology: a file, or else the current topology, with single values overridden.
 struct TargetTopology<'a> {
     file: Option<File<'a>>,
-    set: &'a [String],
+    set: Vec<String>,
     leave: &'a [String],
 }
 
 impl TargetTopology<'_> {
     fn read(args: &TargetTopologyArgs) -> Result<TargetTopology<'_>, Failure> {
         let file = args.file.as_deref().map(File::read).transpose()?;
+        let mut set = args.set.clone();
+        set.extend(
+            args.keep_unlisted_keyspaces
+                .then(|| KEEP_UNLISTED.to_owned()),
+        );
         Ok(TargetTopology {
             file,
-            set: &args.set,
+            set,
             leave: &args.leave,
         })
     }
@@ -145,19 +160,24 @@ impl TargetTopology<'_> {
         let file = self.file.as_ref().map(|it| it.text.clone());
         ApplyTopologyRequest {
             file: file.unwrap_or_default(),
-            set: self.set.to_vec(),
+            set: self.set.clone(),
             leave: self.leave.to_vec(),
             ..ApplyTopologyRequest::default()
         }
     }
 
     /// Builds the complete target topology, based on one node's report (`its`) of the current topology and of the running and joining
-    /// nodes.
-    fn at(&self, its: &NodeTopology) -> Result<TopologySpec, SettingsError> {
+    /// nodes. The file need not list the keyspaces in `protected`.
+    fn at(
+        &self,
+        its: &NodeTopology,
+        protected: &[String],
+    ) -> Result<RequestedTopology, SettingsError> {
         let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
-        let file = self.file.as_ref().map(|it| it.among(&pool)).transpose()?;
-        pool.with_values(file.as_ref().unwrap_or(&its.described), self.set)
+        let file = self.file.as_ref().map(File::source);
+        let protected = protected.iter().cloned().collect();
+        pool.requested(&its.described, file, &self.set, &protected)
     }
 }
 
@@ -171,6 +191,8 @@ impl RunningTopology {
         let (mut by_node, mut unchecked) = (BTreeMap::new(), cluster.missing(|_| true, &answers));
         for (node, reply) in answers {
             let Ok(reply) = reply else { continue };
+            let keyspaces = reply.keyspaces.iter();
+            let tuned = keyspaces.filter(|it| it.default_level != it.topology_level);
             let its = NodeTopology {
                 described: described(&reply),
                 pool: fleet(&reply),
@@ -181,6 +203,9 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
                 table_keyspaces: reply.table_keyspaces.clone(),
+                tuned_levels: tuned
+                    .map(|it| (it.name.clone(), it.default_level.clone()))
+                    .collect(),
             };
             // Use the reported topology only if its hash equals the hash (`digest`) that the node computed for the topology it runs.
             // The two can differ for a node of version 0.1.0, which reorders a keyspace's regions in its reply. That node would reject
@@ -198,6 +223,7 @@ impl RunningTopology {
             }
         }
         Ok(RunningTopology {
+            nodes,
             by_node,
             unchecked,
             now_ms,
@@ -228,24 +254,6 @@ impl RunningTopology {
         Ok(None)
     }
 
-    /// A warning for each setting of the target topology that endangers DynamoDB tables.
-    fn table_warnings(&self, target: &TargetTopology<'_>) -> Vec<String> {
-        let Ok((_, newest)) = self.newest() else {
-            return Vec::new();
-        };
-        let reported = self.by_node.values().flat_map(|it| &it.table_keyspaces);
-        let mut used: BTreeSet<&str> = reported.map(String::as_str).collect();
-        // The catalog is known by its name, even if no node serves the DynamoDB API now.
-        let mut existing = newest.described.topology.keyspaces.iter();
-        if existing.any(|it| it.name == CATALOG_KEYSPACE) {
-            used.insert(CATALOG_KEYSPACE);
-        }
-        // An invalid target is either rejected, or has just been applied and cannot be applied again.
-        let wanted = target.at(newest);
-        let names = wanted.as_ref().unwrap_or(&newest.described).names();
-        names.map(|it| it.table_warnings(used)).unwrap_or_default()
-    }
-
     /// A line for each node that did not report its topology.
     fn gaps(&self, before: &str) -> String {
         lines(
@@ -273,31 +281,57 @@ fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
 type Plan = (Vec<Change>, Procedure, String);
 
 async fn plan(
-    reach: &ConnectionOptions,
     target: &TargetTopology<'_>,
     running: &RunningTopology,
 ) -> Result<CommandOutput, Failure> {
     let (_, newest) = running.newest()?;
     let epoch = newest.described.topology.epoch;
-    let wanted = target.at(newest).map_err(wrong)?;
     let may_apply = newest.may_apply && running.incompatible_node()?.is_none();
-    let mut warnings = running.table_warnings(target);
-    let (changes, procedure, advice) = match newest.described.followed_by(&wanted) {
-        Ok((_, changes)) if may_apply && !changes.is_empty() => {
-            let outcome = apply::dry_run(reach, target).await?;
-            warnings.extend_from_slice(outcome.as_deref().unwrap_or_default());
-            match verdict(epoch, outcome.as_ref().err()) {
+    let mut wanted = target.at(newest, &[]).map_err(wrong)?;
+    let mut dry_run = None;
+    let next = newest.described.followed_by(&wanted.spec);
+    if may_apply && next.is_ok_and(|(_, changes)| !changes.is_empty()) {
+        let outcome = apply::dry_run(running, target).await?;
+        let protected = match &outcome {
+            Ok(reply) => reply.kept_keyspaces.clone(),
+            Err(_) => running.table_keyspaces(),
+        };
+        wanted = target.at(newest, &protected).map_err(wrong)?;
+        dry_run = Some(outcome);
+    }
+    let mut preview = Preview::of(running, target, &wanted)?;
+    let (changes, procedure, advice) = match (newest.described.followed_by(&wanted.spec), dry_run) {
+        (Ok((_, changes)), Some(outcome)) if !changes.is_empty() => {
+            let verdict = verdict(epoch, outcome.as_ref().err());
+            preview
+                .warnings
+                .extend(outcome.unwrap_or_default().warnings);
+            match verdict {
                 Ok(advice) => {
-                    let effects = effects_of(&wanted, &changes, newest, running);
+                    let effects = effects_of(&wanted.spec, &changes, newest, running);
                     (changes, Procedure::Apply, advice + &effects)
                 }
                 Err(advice) => (changes, Procedure::NewCluster, advice),
             }
         }
-        _ if newest.version == 0 => plan_restarts(&wanted, running)?,
-        Ok((_, changes)) => (changes, Procedure::Nothing, NOTHING.to_owned()),
-        Err(refused) => {
-            let changes = newest.described.drift_of(&wanted);
+        // A node that starts from a file has only the keyspaces that the file lists.
+        (Ok((_, changes)), _) if changes.is_empty() && !wanted.kept.is_empty() => {
+            (changes, Procedure::Nothing, NOTHING.to_owned())
+        }
+        _ if newest.version == 0 => {
+            let mut listed = wanted.spec.clone();
+            listed
+                .topology
+                .keyspaces
+                .retain(|it| !wanted.kept.contains(&it.name));
+            listed
+                .protections
+                .retain(|name, _| !wanted.kept.contains(name));
+            plan_restarts(&listed, running)?
+        }
+        (Ok((_, changes)), _) => (changes, Procedure::Nothing, NOTHING.to_owned()),
+        (Err(refused), _) => {
+            let changes = newest.described.drift_of(&wanted.spec);
             (
                 changes,
                 Procedure::NewCluster,
@@ -305,22 +339,15 @@ async fn plan(
             )
         }
     };
-    let mut text = format!(
-        "epoch {epoch}\n{}{}{advice}\n",
+    let text = format!(
+        "epoch {epoch}\n{}{}{advice}\n{}",
         lines(&changes),
-        running.gaps("")
+        running.gaps(""),
+        preview.text()
     );
     let mut json = json!({"epoch": epoch, "changes": changes, "procedure": procedure, "unchecked": running.unchecked});
-    add_warnings(&warnings, &mut json, &mut text);
+    preview.add_to(&mut json);
     Ok((json, text, Code::Ok))
-}
-
-/// Adds warnings to both forms of a command's output.
-fn add_warnings(warnings: &[String], json: &mut Json, text: &mut String) {
-    if !warnings.is_empty() {
-        json["warnings"] = json!(warnings);
-        *text += &lines(warnings.iter().map(|it| format!("Warning: {it}.")));
-    }
 }
 
 /// Turns the cluster's answer to a dry run into advice. Returns `Err` if the change is invalid or not allowed. Returns `Ok` if it is
@@ -403,12 +430,24 @@ fn plan_restarts(wanted: &TopologySpec, running: &RunningTopology) -> Result<Pla
     Ok((changes.into_iter().collect(), procedure, advice.to_owned()))
 }
 
-fn drift(wanted: &TopologySpec, running: &RunningTopology) -> CommandOutput {
+/// `listed` is the topology in the file.
+fn drift(file: &File<'_>, listed: &TopologySpec, running: &RunningTopology) -> CommandOutput {
     let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
     for (node, its) in &running.by_node {
         let changes = match its.version {
-            0 => its.described.changes_to(wanted),
-            _ => its.described.drift_of(wanted),
+            0 => its.described.changes_to(listed),
+            _ => {
+                let wanted =
+                    its.pool
+                        .requested(&its.described, Some(file.source()), &[], &BTreeSet::new());
+                let mut changes = its.described.drift_of(listed);
+                let kept = wanted.map(|it| it.kept).unwrap_or_default();
+                changes.retain(|it| {
+                    it.dropped_keyspace()
+                        .is_none_or(|name| kept.iter().all(|it| it != name))
+                });
+                changes
+            }
         };
         groups.entry(changes).or_default().push(node);
     }

@@ -5,13 +5,14 @@
 //! A table's name leads to a random *generation*, under which its items are stored. An ordinary merge could let a new, empty table win, and
 //! hide the restored items. While the catalog replaces a lost one, a restored definition therefore overwrites an empty table.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use hansa_backup::tables::{CATALOG, DELETED, SETTINGS, TABLE, Table, VERSION, is_node_state};
 use hansa_consistency::key::{KeyspaceId, Row, ShardId, key_prefix, prefix_end, sort_prefix};
-use hansa_consistency::limits::SCAN_ROWS_MAX;
+use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::unstable::{Answer, Command, Scan};
@@ -57,7 +58,10 @@ impl Edge {
             return Ok(());
         }
         let saved: Vec<Table> = rows.iter().filter_map(table_of).collect();
-        for table in self.list_tables(to.target, to.deadline).await? {
+        for table in self
+            .list_tables(to.target, Level::Eventual, to.deadline)
+            .await?
+        {
             let is_rival = saved
                 .iter()
                 .any(|it| it.name == table.name && it.generation != table.generation);
@@ -173,7 +177,7 @@ impl Edge {
         catalog: Target,
         deadline: Duration,
     ) -> Result<Option<String>, Failure> {
-        for table in self.list_tables(catalog, deadline).await? {
+        for table in self.list_tables(catalog, Level::Eventual, deadline).await? {
             if self.has_items(&table, Level::Eventual, deadline).await? {
                 return Ok(Some(table.name));
             }
@@ -181,13 +185,27 @@ impl Edge {
         Ok(None)
     }
 
+    /// The keyspaces of all tables, and the catalog unless there is no table. This node need not serve the DynamoDB API.
+    pub(in crate::service) async fn keyspaces_of_tables(
+        &self,
+    ) -> Result<BTreeSet<String>, Failure> {
+        if self.names().keyspace(CATALOG).is_none() {
+            return Ok(BTreeSet::new());
+        }
+        let deadline = self.after(Duration::from_millis(DEADLINE_DEFAULT_MS));
+        let tables = self.list_tables(self.target(CATALOG)?, Level::Strong, deadline);
+        let used = |it: Table| [CATALOG.to_owned(), it.keyspace];
+        Ok(tables.await?.into_iter().flat_map(used).collect())
+    }
+
     async fn list_tables(
         &self,
         catalog: Target,
+        level: Level,
         deadline: Duration,
     ) -> Result<Vec<Table>, Failure> {
         let prefix = sort_prefix(catalog.id, catalog.policy.shards, TABLE, b"");
-        let values = self.values_under(catalog.id, prefix, usize::MAX, Level::Eventual, deadline);
+        let values = self.values_under(catalog.id, prefix, usize::MAX, level, deadline);
         Ok(values
             .await?
             .iter()

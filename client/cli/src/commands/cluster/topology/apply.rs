@@ -6,7 +6,6 @@
 //! node has started and is waiting to be added to the topology.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
@@ -16,10 +15,10 @@ use hansa_node::settings::Change;
 use serde_json::json;
 
 use super::args::ApplyTopologyArgs;
+use super::preview::Preview;
 use super::status::{self, stage};
 use super::weak_writes::WeakWrites;
-use super::{NodeTopology, RunningTopology, TargetTopology, add_warnings, lines};
-use crate::connect::nodes::ReachableNodes;
+use super::{NodeTopology, RunningTopology, TargetTopology, effects, lines};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, TOPOLOGY, code_after_printing};
 use crate::terminal::output::Output;
@@ -50,21 +49,8 @@ pub(super) async fn run(
         ..wanted.request()
     };
     let patience = args.wait.map(|it| it.saturating_sub(began.elapsed()));
-    // If the query fails, so does the change, which reports the error.
-    let warnings = async {
-        let running = RunningTopology::query(reach).await;
-        running
-            .map(|it| it.table_warnings(&wanted))
-            .unwrap_or_default()
-    };
-    change(
-        reach,
-        &request,
-        patience.zip(Some(&wanted)),
-        warnings,
-        output,
-    )
-    .await
+    let running = RunningTopology::query(reach).await?;
+    change(reach, &running, request, &wanted, patience, output).await
 }
 
 /// Waits at most `time` until the cluster knows of enough joining nodes for the target topology.
@@ -75,7 +61,7 @@ async fn await_nodes(
     output: Output,
 ) {
     let (mut until, mut said) = (Instant::now() + time, String::new());
-    let lacking = |its: &NodeTopology| wanted.at(its).err().filter(|it| it.awaits_nodes());
+    let lacking = |its: &NodeTopology| wanted.at(its, &[]).err().filter(|it| it.awaits_nodes());
     while Instant::now() < until
         && let Ok(running) = RunningTopology::query(reach).await
         && let Some(why) = running.by_node.values().find_map(lacking)
@@ -100,29 +86,63 @@ pub(super) async fn back(reach: &ConnectionOptions, output: Output) -> Result<Co
         back: true,
         ..ApplyTopologyRequest::default()
     };
-    change(reach, &request, None, ready(Vec::new()), output).await
+    let unchanged = TargetTopology {
+        file: None,
+        set: Vec::new(),
+        leave: &[],
+    };
+    let running = RunningTopology::query(reach).await?;
+    change(reach, &running, request, &unchanged, None, output).await
 }
 
-/// Sends a change. With `waiting`, also waits that long for all nodes to adopt the target topology. `warnings` runs concurrently,
-/// so that an unreachable node does not delay the change twice.
+/// Has the cluster validate a change, and shows its warnings. If the operator confirms a drop, limits `request` to the epoch that the
+/// warnings describe.
+async fn announce(
+    running: &RunningTopology,
+    request: &mut ApplyTopologyRequest,
+    target: &TargetTopology<'_>,
+    deadline: Instant,
+    output: Output,
+) -> Result<Preview, Failure> {
+    let dry_run = ApplyTopologyRequest {
+        plan_only: true,
+        ..request.clone()
+    };
+    let planned = send_until(running, &dry_run, deadline, output).await?;
+    let (_, current) = running.newest()?;
+    let mut preview = Preview::default();
+    // The cluster has accepted the target, but a node that lags behind may not know its joining nodes.
+    if let Ok(wanted) = target.at(current, &planned.kept_keyspaces) {
+        preview = Preview::of(running, target, &wanted)?;
+        let votes = effects::of_votes(&current.described, &wanted.spec);
+        preview.warnings.extend(votes);
+    }
+    preview.warnings.extend(planned.warnings);
+    preview.text().lines().for_each(|it| output.remark(it));
+    if preview.confirm_drops()? && request.if_epoch == 0 {
+        request.if_epoch = current.described.topology.epoch;
+    }
+    Ok(preview)
+}
+
+/// Shows the warnings about a change, and sends it. With `patience`, also waits that long for all nodes to adopt the target topology.
 pub(super) async fn change(
     reach: &ConnectionOptions,
-    request: &ApplyTopologyRequest,
-    waiting: Option<(Duration, &TargetTopology<'_>)>,
-    warnings: impl Future<Output = Vec<String>>,
+    running: &RunningTopology,
+    mut request: ApplyTopologyRequest,
+    target: &TargetTopology<'_>,
+    patience: Option<Duration>,
     output: Output,
 ) -> Result<Code, Failure> {
-    let deadline = Instant::now() + waiting.map_or(Duration::ZERO, |it| it.0);
-    let (mut warnings, reply) =
-        tokio::join!(warnings, send_until(reach, request, deadline, output));
-    let reply = reply?;
-    warnings.extend_from_slice(&reply.warnings);
+    let deadline = Instant::now() + patience.unwrap_or_default();
+    let preview = announce(running, &mut request, target, deadline, output).await?;
+    let reply = send_until(running, &request, deadline, output).await?;
     let left = deadline.saturating_duration_since(Instant::now());
-    let WaitOutcome { mut behind, absent } = match waiting {
-        Some((_, wanted)) => wait(reach, wanted, &reply, left).await,
+    let WaitOutcome { mut behind, absent } = match patience {
+        Some(_) => wait(reach, target, &reply, left).await,
         None => WaitOutcome::default(),
     };
-    let weak_writes = match waiting.filter(|_| behind.is_empty()) {
+    let weak_writes = match patience.filter(|_| behind.is_empty()) {
         Some(_) => wait_for_weak_writes(reach, &reply, &absent, deadline, output).await,
         None => WeakWrites::unconfirmed(&reply),
     };
@@ -142,8 +162,8 @@ pub(super) async fn change(
     } else {
         Code::Applied
     };
-    let mut text = text + &status::absent(&absent) + &lines(waited) + &notes;
-    add_warnings(&warnings, &mut json, &mut text);
+    let text = text + &status::absent(&absent) + &lines(waited) + &notes;
+    preview.add_to(&mut json);
     code_after_printing(output.either(&json, &text), code)
 }
 
@@ -170,19 +190,18 @@ async fn send_to_any(
     Err(first.map_or_else(none, |error| Failure::Call(error, TOPOLOGY.to_owned())))
 }
 
-/// Has the cluster validate a change exactly as `apply` would, without applying it. Returns its warnings, or the error if the
-/// change is rejected.
+/// Has the cluster validate a change exactly as `apply` would, without applying it. The inner error is the cluster's
+/// rejection.
 pub(super) async fn dry_run(
-    reach: &ConnectionOptions,
+    running: &RunningTopology,
     wanted: &TargetTopology<'_>,
-) -> Result<Result<Vec<String>, Error>, Failure> {
+) -> Result<Result<ApplyTopologyReply, Error>, Failure> {
     let request = ApplyTopologyRequest {
         plan_only: true,
         ..wanted.request()
     };
-    let (nodes, _) = ReachableNodes::find(reach).await?;
-    match send_to_any(&nodes.all(), &request).await {
-        Ok(reply) => Ok(Ok(reply.warnings)),
+    match send_to_any(&running.nodes.all(), &request).await {
+        Ok(reply) => Ok(Ok(reply)),
         Err(Failure::Call(error, _)) => Ok(Err(error)),
         Err(failure) => Err(failure),
     }
@@ -190,12 +209,12 @@ pub(super) async fn dry_run(
 
 /// Sends a change, and repeats it until `deadline` while too few regions vote. Repeating a change that was applied has no effect.
 async fn send_until(
-    reach: &ConnectionOptions,
+    running: &RunningTopology,
     request: &ApplyTopologyRequest,
     deadline: Instant,
     output: Output,
 ) -> Result<ApplyTopologyReply, Failure> {
-    let (nodes, _) = ReachableNodes::find(reach).await?;
+    let nodes = &running.nodes;
     // The first failure whose outcome is unknown. A later rejection must not claim that nothing was applied.
     let (mut in_doubt, mut has_remarked) = (None, false);
     loop {
@@ -268,13 +287,13 @@ impl WaitOutcome {
 fn overruled(
     running: &RunningTopology,
     wanted: &TargetTopology<'_>,
-    epoch: u64,
+    reply: &ApplyTopologyReply,
 ) -> Option<(String, String)> {
     let (node, its) = running.newest().ok()?;
-    let later = Some(its.described.topology.epoch).filter(|it| *it > epoch)?;
-    let lacks: Vec<String> = match wanted.at(its) {
+    let later = Some(its.described.topology.epoch).filter(|it| *it > reply.epoch)?;
+    let lacks: Vec<String> = match wanted.at(its, &reply.kept_keyspaces) {
         Ok(wanted) => {
-            let changes = its.described.drift_of(&wanted).into_iter();
+            let changes = its.described.drift_of(&wanted.spec).into_iter();
             changes
                 .filter(Change::moves_data)
                 .map(|it| it.to_string())
@@ -301,7 +320,7 @@ async fn wait(
     let began = Instant::now();
     loop {
         let waited = match RunningTopology::query(reach).await {
-            Ok(running) => match overruled(&running, wanted, reply.epoch) {
+            Ok(running) => match overruled(&running, wanted, reply) {
                 Some(why) => {
                     let (behind, absent) = (BTreeMap::from([why]), Vec::new());
                     return WaitOutcome { behind, absent };

@@ -44,11 +44,12 @@ find their peers. The order of entries and the epoch in the file are ignored. Ap
 Adding or removing nodes starts rebalancing. Start new nodes with `hansa serve --join`, and keep departing nodes \
 running until rebalancing has finished.
 
-A keyspace that is missing from the new topology is dropped, and requests to it are rejected immediately. Its data is \
-kept for 24 hours; to recover it, apply a topology that includes the keyspace again.
+A keyspace that the file does not list is dropped, unless DynamoDB tables use it, the file has `keep_unlisted_keyspaces = true`, \
+or you pass --keep-unlisted-keyspaces. In a terminal, the command asks first. Requests to a dropped keyspace are rejected \
+immediately. Its data is kept for 24 hours, and `hansa check` shows the command that brings it back.
 
 Examples:
-  hansa topology apply topology.toml --if-epoch 12
+  hansa topology apply topology.toml --keep-unlisted-keyspaces --if-epoch 12
   hansa topology apply --set keyspaces.drafts.type=register --set keyspaces.drafts.ttl=7d --wait 1m
   hansa topology apply --set regions.us-east.nodes=5 --wait 1h
   hansa topology apply --set keyspaces.profiles.read_only=ap-northeast
@@ -70,7 +71,7 @@ Example:
     /// Check that the topology of every node matches a file
     #[command(after_help = "\
 Exits with code 1 if any node differs from the file, even if only in an address. Otherwise exits with code 3 if a \
-node does not respond.
+node does not respond. If the file has `keep_unlisted_keyspaces = true`, the keyspaces that commands have added are not differences.
 
 Example:
   hansa topology drift topology.toml")]
@@ -93,6 +94,9 @@ pub(crate) struct TargetTopologyArgs {
     /// Node to remove when you lower a region's node count; may be repeated [default: the last nodes in name order]
     #[arg(long, value_name = "NODE")]
     pub(crate) leave: Vec<String>,
+    /// Keep the keyspaces that the file does not list, instead of dropping them
+    #[arg(long, requires = "file")]
+    pub(crate) keep_unlisted_keyspaces: bool,
 }
 
 #[derive(Args, Clone, Debug)]

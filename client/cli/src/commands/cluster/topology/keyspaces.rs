@@ -4,7 +4,6 @@
 //! if the topology still has the same *epoch* (version number). It therefore never modifies a keyspace that someone
 //! else has created in the meantime.
 
-use std::future::ready;
 use std::time::Duration;
 
 use clap::Args;
@@ -110,11 +109,6 @@ struct KeyspaceChange {
 }
 
 impl NodeTopology {
-    fn has_keyspace(&self, name: &str) -> bool {
-        let mut keyspaces = self.described.topology.keyspaces.iter();
-        keyspaces.any(|it| it.name == name)
-    }
-
     /// Whether a keyspace of this name has been dropped, but its data is still kept.
     fn has_dropped(&self, name: &str) -> bool {
         self.dropped.iter().any(|it| it.name == name)
@@ -147,7 +141,7 @@ impl CreateKeyspaceArgs {
             .filter_map(|(field, value)| Some(format!("{field}={}", value?)));
         let fields = fields.chain(self.set.iter().cloned());
         let set: Vec<String> = fields.map(|it| format!("keyspaces.{name}.{it}")).collect();
-        if current.has_keyspace(name) {
+        if current.described.has_keyspace(name) {
             let wanted = current.pool.with_values(&current.described, &set);
             let changes = current.described.drift_of(&wanted.map_err(wrong)?);
             if !changes.is_empty() {
@@ -227,7 +221,7 @@ impl DropKeyspaceArgs {
         let mut change = KeyspaceChange::default();
         // Remove the keyspace only if it exists. Names may contain dots, so for a nonexistent keyspace named `carts.ttl`,
         // `keyspaces.carts.ttl=none` would reset the time to live of the keyspace `carts`.
-        if current.has_keyspace(name) {
+        if current.described.has_keyspace(name) {
             change.set.push(format!("keyspaces.{name}=none"));
         }
         if change.set.is_empty() && !current.has_dropped(name) {
@@ -259,7 +253,7 @@ async fn commit(
         let KeyspaceChange { set, purge, note } = plan(current)?;
         let wanted = TargetTopology {
             file: None,
-            set: &set,
+            set,
             leave: &[],
         };
         let request = ApplyTopologyRequest {
@@ -267,9 +261,8 @@ async fn commit(
             purge,
             ..wanted.request()
         };
-        let wait = (!waiting.no_wait).then_some((waiting.wait, &wanted));
-        let warnings = ready(running.table_warnings(&wanted));
-        match apply::change(reach, &request, wait, warnings, output).await {
+        let wait = (!waiting.no_wait).then_some(waiting.wait);
+        match apply::change(reach, &running, request, &wanted, wait, output).await {
             Err(Failure::Call(error, _))
                 if error.reason() == "CONDITION_FAILED" && attempts < ATTEMPTS_MAX =>
             {
