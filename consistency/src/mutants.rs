@@ -1307,6 +1307,8 @@ rules! {
     SiteHidesGap: Simulator;
     /// A site takes the keyspace that it last used for the predecessor of a restored keyspace.
     SiteAssumesLastKeyspace: Simulator;
+    /// A site sends its uploads again after a backup was merged into the keyspace that already has them.
+    SiteRestartsAfterMerge: Simulator;
     /// Of several possible predecessors of a restored keyspace, a site considers only the newest.
     SiteTrustsNewestSource: Simulator;
     /// A site ignores the earlier restores of a restored keyspace, which it may have missed.

@@ -95,9 +95,13 @@ pub(crate) async fn run(
     rule: &AlertRule,
 ) -> anyhow::Result<()> {
     let mut restores = Restores::new(connection, source)?;
-    restores.finished().await;
     let mut has_skipped_restore = false;
     let mut saved = read_position(client, source, rule).await?;
+    if saved.is_none() {
+        // The restore's own writes must not be counted, and it may bring the position back.
+        restores.finished().await;
+        saved = read_position(client, source, rule).await?;
+    }
     let mut last = saved.clone().map(|value| Restart {
         value,
         time_ms: None,

@@ -192,17 +192,12 @@ async fn feed(
         progress.send_replace((!saved.is_initial()).then_some(time_ms));
     };
     report(&saved);
-    let newest = restores.finished().await;
-    let saved_ms = saved.time_ms;
-    let is_before_restore = |error: &anyhow::Error| {
-        is_restored(error)
-            || (is_too_old(error) && newest.is_some_and(|it| it.ended_after(saved_ms)))
-            || (is_unrelated(error)
-                && newest.is_some_and(|it| it.is_among(&source.accepted_restores)))
-    };
+    if saved.is_initial() {
+        restores.finished().await;
+    }
     let mut follower = source.follow(client, start);
     let mut page = match follower.next().await {
-        Err(error) if is_before_restore(&error) && !saved.is_initial() => {
+        Err(error) if is_before_restore(&error, restores, source, &saved).await => {
             if !mark_restore(restores, source, table, &mut saved).await? {
                 return Ok(());
             }
@@ -265,6 +260,24 @@ async fn feed(
             time_ms = cursor_time_ms(&page, time_ms);
         }
     }
+}
+
+/// Whether a restore explains that the table's cursor got this error.
+async fn is_before_restore(
+    error: &anyhow::Error,
+    restores: &mut Restores<'_>,
+    source: &Source,
+    saved: &Mark,
+) -> bool {
+    if saved.is_initial() {
+        return false;
+    }
+    let explains = |it: Restore| match is_too_old(error) {
+        true => it.ended_after(saved.time_ms),
+        false => it.is_among(&source.accepted_restores),
+    };
+    is_restored(error)
+        || ((is_too_old(error) || is_unrelated(error)) && restores.finished().await.is_some_and(explains))
 }
 
 /// Waits for the restore to finish, and appends its marker. Returns false if the table has another mark than `saved`.

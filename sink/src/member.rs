@@ -110,7 +110,7 @@ pub(crate) struct Position {
     pub(crate) generation: Option<u64>,
     /// Whether the pull contained existing rows from the initial scan.
     pub(crate) has_rows: bool,
-    /// The newest restore of the keyspace.
+    /// The restore after which the consumer began.
     pub(crate) restore: Option<Restore>,
 }
 
@@ -158,13 +158,12 @@ pub(crate) async fn run(
     let mut restores = Restores::new(connection, source)?;
     let mut is_outdated = false;
     loop {
-        let restore = restores.finished().await;
-        join::join(
+        let restore = join::join(
             client,
             source,
             membership,
             &*destination,
-            restore,
+            &mut restores,
             is_outdated,
         )
         .await?;
@@ -180,15 +179,11 @@ pub(crate) async fn run(
             gate: Gate::default(),
             restore,
         });
-        tokio::select! {
-            () = restores.begun_after(restore) => {}
-            outcome = run_workers(member) => match outcome {
-                // If the error remains after a new start, another start would not help.
-                Err(error) if is_restored(&error) && !is_outdated => {}
-                outcome => return outcome,
-            },
+        match run_workers(member).await {
+            // If the error remains after a new start, another start would not help.
+            Err(error) if is_restored(&error) && !is_outdated => is_outdated = true,
+            outcome => return outcome,
         }
-        is_outdated = true;
     }
 }
 

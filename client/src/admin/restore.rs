@@ -25,10 +25,34 @@ impl Admin {
             keyspace: keyspace.to_owned(),
             restore: Some(restore.clone()),
             finished,
+            abandon: false,
         };
         let call = client.record_restore(self.with_timeout(request));
         let reply = self.bounded(call, Applied::Maybe).await?;
         Ok(reply.restore.unwrap_or_default())
+    }
+
+    /// Removes the record of an unfinished restore. Returns the keyspace's record as it is
+    /// afterwards. The call is idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Admin::record_restore`].
+    #[doc(hidden)]
+    pub async fn abandon_restore(
+        &self,
+        keyspace: &str,
+        restore: &v1::KeyspaceRestore,
+    ) -> Result<Option<v1::KeyspaceRestore>, Error> {
+        let mut client = self.client.clone();
+        let request = v1::RecordRestoreRequest {
+            keyspace: keyspace.to_owned(),
+            restore: Some(restore.clone()),
+            finished: false,
+            abandon: true,
+        };
+        let call = client.record_restore(self.with_timeout(request));
+        Ok(self.bounded(call, Applied::Maybe).await?.restore)
     }
 
     /// Like [`Admin::merge_page`], but takes the whole request and returns the whole reply.

@@ -17,6 +17,7 @@ pub struct RestoreRecord {
     pub to_ms: u64,
     pub finished_ms: u64,
     pub earlier: Vec<EarlierRestore>,
+    pub is_merge: bool,
 }
 
 /// The earlier restores, newest first, as the record of a restore to the time `to_ms` stores them.
@@ -54,7 +55,7 @@ fn merge_chain(merged: &mut [EarlierRestore], name: &str, part: &[EarlierRestore
 /// The hub cannot see that a restore ran without being recorded, and `hansa site resume` would then lose uploads.
 pub fn awaiting_restore(keyspace: &str) -> String {
     format!(
-        "no restore is recorded. If a restore command has already run, start all nodes of the hub and run that command again. \
+        "no restore is recorded as finished. If a restore command has already run, start all nodes of the hub and run that command again. \
          Otherwise, the hub's keyspace `{keyspace}` was replaced and has not been restored, so sites keep their rows and their unsent writes; \
          restore it, or run `hansa site resume {keyspace}` at the hub to continue without a restore"
     )
@@ -76,33 +77,38 @@ pub fn is_unrestored_for(keyspace: &HubKeyspace, known: u64) -> bool {
     !may_continue && keyspace.origin == KeyspaceOrigin::Created
 }
 
-/// Combines the restore records of a keyspace and its parts, each with its name. Returns `None` until all of them have finished.
+/// Combines the restore records of a keyspace and its parts, each with its name. `created` is the ID with which the keyspace was created.
+///
+/// Until all records have finished, a keyspace that had rows is described as it was before, and an empty one is not described.
 pub fn combined(
-    id: u64,
+    created: u64,
     records: &[(&str, Option<RestoreRecord>)],
     rules: Rules,
 ) -> Option<HubKeyspace> {
     let mut keyspace = HubKeyspace {
-        id,
+        id: created,
         origin: KeyspaceOrigin::Created,
         ..HubKeyspace::default()
     };
-    if records.iter().all(|it| it.1.is_none()) {
+    let existing = || records.iter().filter_map(|it| it.1.as_ref());
+    let has_finished =
+        |it: &&RestoreRecord| it.finished_ms > 0 || rules.broken(Mutant::SiteServedDuringRestore);
+    let Some(first) = existing().next() else {
         return Some(keyspace);
+    };
+    if existing().filter(has_finished).count() < records.len() {
+        return existing().any(|it| it.is_merge).then_some(keyspace);
     }
+    keyspace.id = id_after_restore(created, first.id, rules);
     keyspace.origin = KeyspaceOrigin::Resumed;
-    for (name, record) in records {
-        let has_finished = |it: &&RestoreRecord| {
-            it.finished_ms > 0 || rules.broken(Mutant::SiteServedDuringRestore)
-        };
-        let record = record.as_ref().filter(has_finished)?;
+    for ((name, _), record) in records.iter().zip(existing()) {
         keyspace.finished_ms = keyspace.finished_ms.max(record.finished_ms);
         // `hansa site resume` records the ID 0.
         if record.id == 0 {
             continue;
         }
         if keyspace.origin == KeyspaceOrigin::Resumed {
-            keyspace.origin = KeyspaceOrigin::Restored;
+            (keyspace.origin, keyspace.former_id) = (KeyspaceOrigin::Restored, created);
             keyspace.predecessor.clone_from(&record.cluster);
             keyspace.restored_to_ms = record.to_ms;
             keyspace.earlier.clone_from(&record.earlier);
@@ -155,6 +161,7 @@ mod tests {
             to_ms: 50,
             finished_ms: 60,
             earlier,
+            is_merge: false,
         };
         let with = |part| {
             let parent = record("users", chain("users", &[(10, 20)]));
@@ -183,6 +190,7 @@ mod tests {
                 to_ms,
                 finished_ms,
                 earlier: Vec::new(),
+                is_merge: false,
             })
         };
         let with = |parent, part| {
@@ -198,6 +206,13 @@ mod tests {
         let (parent, old) = (|| record(1, "users", 5, 9), || "old".to_owned());
         let expected = Some((KeyspaceOrigin::Created, 0, String::new()));
         assert_eq!(with(None, None), expected);
+        for part in [None, record(2, "de", 4, 0)] {
+            let merge = parent().map(|it| RestoreRecord {
+                is_merge: true,
+                ..it
+            });
+            assert_eq!(with(merge, part), expected);
+        }
         assert_eq!(with(parent(), None), None);
         assert_eq!(with(parent(), record(2, "de", 4, 0)), None);
         for (part, to_ms, predecessor) in [

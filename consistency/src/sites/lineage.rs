@@ -6,6 +6,8 @@
 //! restored keyspace ends, and the site sends the pages from there on again, with their original timestamps
 //! unless the hub's time has gone back. If the site has missed the restore of that cluster's keyspace, the record of that restore counts.
 //!
+//! A restore into the keyspace of the last epoch removes no page from it. Only a backup of an earlier epoch's keyspace starts a new epoch.
+//!
 //! In doubt, the site sends more. That can bring back a row that the hub had deleted, but does not lose a write.
 
 use super::messages::{Description, HubKeyspace, KeyspaceOrigin};
@@ -97,7 +99,7 @@ pub(super) enum Step {
     Wait,
     /// Begin the first epoch.
     Begin,
-    /// Store the keyspace's ID, which the hub reports since its upgrade.
+    /// Store the keyspace's ID, which the hub reports since its upgrade, or which a merged backup has changed.
     Identify,
     /// Begin an epoch without sending anything again.
     Resume,
@@ -172,7 +174,13 @@ impl Lineage {
         };
         match keyspace.origin {
             KeyspaceOrigin::Restored if keyspace.id != last.id || last.is_resumed => {
-                Step::Restore(self.restored(hub, keyspace))
+                let restored = self.restored(hub, keyspace);
+                let is_same = last.id != 0 && [keyspace.id, keyspace.former_id].contains(&last.id);
+                let is_merge = is_same && !self.may_be_of_earlier_epoch(keyspace, &restored);
+                match is_merge && !hub.rules.broken(Mutant::SiteRestartsAfterMerge) {
+                    true => Step::Identify,
+                    false => Step::Restore(restored),
+                }
             }
             _ if keyspace.id == last.id => Step::Continue,
             KeyspaceOrigin::Resumed => Step::Resume,
@@ -181,6 +189,15 @@ impl Lineage {
             _ if hub.rules.broken(Mutant::SiteUploadsBeforeRestore) => Step::Resume,
             _ => Step::Wait,
         }
+    }
+
+    /// Whether the backup may be of a keyspace that the lane has uploaded to before the last epoch.
+    fn may_be_of_earlier_epoch(&self, keyspace: &HubKeyspace, restored: &Restored) -> bool {
+        let is_unknown = keyspace.predecessor.is_empty()
+            || keyspace.earlier.iter().any(|it| it.keyspace.is_empty());
+        let is_source = |epoch: &Epoch| restored.sources.iter().any(|it| it.0 == epoch.number);
+        let mut earlier = self.epochs.iter().rev().skip(1);
+        earlier.any(|it| is_unknown || is_source(it))
     }
 
     fn restored(&self, hub: Observed<'_>, keyspace: &HubKeyspace) -> Restored {
@@ -254,7 +271,9 @@ impl Lineage {
     /// Takes [`Step::Identify`].
     pub(super) fn identify(&mut self, hub: Observed<'_>) {
         if let Some((last, keyspace)) = self.epochs.last_mut().zip(hub.keyspace) {
-            last.id = keyspace.id;
+            (last.id, last.is_resumed) = (keyspace.id, false);
+            // A later backup lists the merge among its earlier restores, which must not look like one that the site has missed.
+            last.since_ms = last.since_ms.max(keyspace.finished_ms);
         }
     }
 

@@ -102,6 +102,7 @@ pub struct HubKeyspace {
     pub finished_ms: u64,
     pub earlier: Vec<EarlierRestore>,
     pub replaces: Vec<u64>,
+    pub former_id: u64,
 }
 
 /// A restore that the predecessor of a restored keyspace, or one of its own predecessors, had gone through.

@@ -24,7 +24,7 @@ pub const KEYSPACE_LOST: &str = "KEYSPACE_LOST";
 /// The record for a restore into a keyspace whose current record is `existing`. A resumed restore keeps its ID. `saved` has the
 /// predecessor's own restores.
 ///
-/// Returns `None` if a restore of the same predecessor has finished, because more of its rows are then ordinary changes.
+/// Returns `None` if a restore has finished, because further rows are then ordinary changes.
 pub fn next_record(
     existing: Option<&KeyspaceRestore>,
     cluster: &str,
@@ -32,9 +32,12 @@ pub fn next_record(
     to_ms: u64,
     saved: &[SavedRestore],
 ) -> Option<KeyspaceRestore> {
-    match existing.filter(|it| it.cluster == cluster && it.keyspace == keyspace) {
-        Some(earlier) if earlier.finished_ms > 0 => None,
-        Some(earlier) if earlier.to_ms == to_ms => Some(earlier.clone()),
+    // `hansa site resume` records the ID 0, and restores nothing.
+    match existing.filter(|it| it.id != 0) {
+        Some(it) if it.finished_ms > 0 => None,
+        Some(it) if (&*it.cluster, &*it.keyspace, it.to_ms) == (cluster, keyspace, to_ms) => {
+            Some(it.clone())
+        }
         _ => Some(KeyspaceRestore {
             id: rand::random(),
             cluster: cluster.to_owned(),
@@ -42,6 +45,7 @@ pub fn next_record(
             to_ms,
             finished_ms: 0,
             earlier: saved.iter().map(SavedRestore::to_wire).collect(),
+            is_merge: false,
         }),
     }
 }
@@ -75,6 +79,8 @@ mod tests {
         assert_ne!(other.id, record.id);
         record.finished_ms = 90;
         assert_eq!(next_record(Some(&record), "old", "orders", 60, &[]), None);
+        assert_eq!(next_record(Some(&record), "older", "orders", 60, &[]), None);
+        record.id = 0;
         assert!(next_record(Some(&record), "older", "orders", 60, &[]).is_some());
     }
 

@@ -4,6 +4,9 @@
 //! mean nothing in the restored keyspace. The *restore record* lets their holders recognize that, and says which writes may be missing.
 //! Every node knows the records without a read.
 //!
+//! A backup of another cluster can also be *merged* into a keyspace that is in use. The rows alone do not show whether that cluster was
+//! lost, so both cases get a record. Each reader therefore decides by its own position: one from this keyspace stays valid.
+//!
 //! # Reading order
 //!
 //! 1. `restores/records.rs`: the stored records.
@@ -39,7 +42,7 @@ const PREDECESSOR_NAME_BYTES_MAX: usize = 255;
 const RESUMED: u64 = 0;
 
 impl Edge {
-    /// The newest restore of a keyspace. Each part of a keyspace has its own record.
+    /// The recorded restore of a keyspace. Each part of a keyspace has its own record.
     pub(crate) fn restore_of(&self, keyspace: KeyspaceId) -> Option<v1::KeyspaceRestore> {
         self.with_restores(|it| it.get(keyspace).map(RestoreRecord::to_wire))
     }
@@ -108,10 +111,12 @@ impl Edge {
     ) -> Result<v1::RecordRestoreReply, Failure> {
         let did = "record_restore";
         let id = self.may_back_up(principal, did, &request.keyspace)?;
+        let abandons = request.abandon;
         let record = requested_record(request, self.hlc().ms())?;
         let about = format!(
             "{} of the restore of {} from cluster {} to Unix time {} ms",
             match record.finished_ms {
+                _ if abandons => "abandonment",
                 0 => "start",
                 _ => "end",
             },
@@ -119,7 +124,7 @@ impl Edge {
             record.cluster,
             record.to_ms
         );
-        let work = self.record_restore(id, &record);
+        let work = self.record_restore(id, &record, abandons);
         self.recorded(principal, did, Some(id), about, work).await
     }
 
@@ -127,6 +132,7 @@ impl Edge {
         self: &Arc<Edge>,
         id: KeyspaceId,
         record: &RestoreRecord,
+        abandons: bool,
     ) -> Result<v1::RecordRestoreReply, Failure> {
         if !self.writes_format(FORMAT_5)? {
             return Err(Failure::not_served(
@@ -138,7 +144,10 @@ impl Edge {
             // A purged keyspace keeps its record as long as its name, because an offline site knows the keyspace by the record's ID.
             let names = self.names();
             catalog.restores.retain(|it| !names.is_placeholder(it));
-            Ok(catalog.restores.set(id, record))
+            Ok(match abandons {
+                true => catalog.restores.abandon(id, record.id),
+                false => catalog.restores.set(id, record),
+            })
         };
         self.change_catalog(edit).await?;
         Ok(v1::RecordRestoreReply {
@@ -152,14 +161,20 @@ impl Edge {
         let warnings = names.named_keyspaces().filter_map(|(id, keyspace)| {
             let restore = self.restore_of(id).filter(|it| it.finished_ms == 0)?;
             Some(format!(
-                "the restore of keyspace {} to {} has not finished, so rows may be missing; wait for it, or run the restore command \
-                 again if it has stopped",
+                "the restore of keyspace {} to {} has not finished, so rows may be missing; wait for it. {}",
                 keyspace.name,
-                restored_time(restore.to_ms)
+                restored_time(restore.to_ms),
+                stopped_restore_advice(&keyspace.name)
             ))
         });
         warnings.collect()
     }
+}
+
+fn stopped_restore_advice(keyspace: &str) -> String {
+    format!(
+        "If it has stopped, run the restore command again, or abandon the restore with `hansa backup abandon {keyspace}`"
+    )
 }
 
 /// A record's `to_ms` for a message.

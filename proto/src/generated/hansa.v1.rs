@@ -1832,6 +1832,10 @@ pub struct ConsumerStatus {
     pub spec: ::core::option::Option<ConsumerSpec>,
     #[prost(message, repeated, tag = "3")]
     pub slices: ::prost::alloc::vec::Vec<ConsumerSlice>,
+    /// The cluster time since which the consumer reads the current keyspace of its name, in Unix milliseconds. 0 if a node before
+    /// version 0.5.0 has created or saved the consumer.
+    #[prost(uint64, tag = "4")]
+    pub since_ms: u64,
 }
 /// The state of one slice of a consumer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4609,7 +4613,8 @@ pub struct KeyspaceInfo {
     #[prost(uint32, optional, tag = "26")]
     pub number: ::core::option::Option<u32>,
 }
-/// The restore of a keyspace in place of its predecessor, which is a keyspace of a lost cluster or a lost keyspace of this one.
+/// The restore of a keyspace from its predecessor, which is a keyspace of another cluster or a lost keyspace of this one. It
+/// concerns only readers whose position is from the predecessor. For the keyspace's own readers, the restored rows are changes.
 #[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceRestore {
@@ -4631,6 +4636,10 @@ pub struct KeyspaceRestore {
     /// The restore of the predecessor itself, then that of its own predecessor, and so on. The node keeps the first four.
     #[prost(message, repeated, tag = "6")]
     pub earlier: ::prost::alloc::vec::Vec<EarlierRestore>,
+    /// Whether the keyspace had rows when the restore began. Its own readers then do not wait for the restore. Nodes before
+    /// version 0.5.0 ignore this field.
+    #[prost(bool, tag = "7")]
+    pub is_merge: bool,
 }
 /// A restore that a predecessor had gone through when its backup was made.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4654,13 +4663,16 @@ pub struct RecordRestoreRequest {
     /// The name of the target keyspace. Each part of a keyspace has its own record.
     #[prost(string, tag = "1")]
     pub keyspace: ::prost::alloc::string::String,
-    /// The restore, which replaces a recorded one. If a restore with the same `id` has finished, nothing changes. The node sets
+    /// The restore, which replaces an unfinished one. After a restore has finished, nothing changes. The node sets
     /// `finished_ms`.
     #[prost(message, optional, tag = "2")]
     pub restore: ::core::option::Option<KeyspaceRestore>,
     /// Whether all rows have been written.
     #[prost(bool, tag = "3")]
     pub finished: bool,
+    /// Removes the record of this restore, unless it has finished. Nodes before version 0.5.0 ignore this field.
+    #[prost(bool, tag = "4")]
+    pub abandon: bool,
 }
 /// The reply to a successful RecordRestore. Other nodes learn of the record shortly afterwards.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11201,6 +11213,10 @@ pub struct HubKeyspace {
     /// that knows one of them does not wait for a restore.
     #[prost(fixed64, repeated, tag = "7")]
     pub replaces: ::prost::alloc::vec::Vec<u64>,
+    /// For a restored keyspace, its ID before the restore. A site that knows this ID has lost nothing in this keyspace. Absent before
+    /// version 0.5.0.
+    #[prost(fixed64, tag = "8")]
+    pub former_id: u64,
 }
 /// A restore that a site may have missed. The fields are those of `EarlierRestore` in `admin.proto`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

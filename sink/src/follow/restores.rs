@@ -1,20 +1,18 @@
 //! Finds out whether a sink's keyspace was restored in place of a lost one, and waits for an unfinished restore.
 //!
-//! The record of a restore is part of the topology reply, which needs the `status` permission.
+//! A restore concerns a sink only if the sink has no position in the restored keyspace. With a position, it receives the restored rows as
+//! changes. The record of a restore is part of the topology reply, which needs the `status` permission.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::join_all;
-use hansa_client::admin::{KeyspaceInfo, TopologyReply};
+use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore, TopologyReply};
 use hansa_client::{Admin, Builder, Error};
 use tokio::time::sleep;
 
 use super::{PAUSE, Source, may_pass};
 use crate::connect::ConnectionOptions;
 use crate::health::Dependency;
-
-/// How often a running sink checks whether a restore has begun.
-const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A restore of a sink's keyspace. The times are Unix times in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,14 +25,18 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// The newest restore of a keyspace or one of its parts. An unfinished restore counts as the newest.
-    fn of(keyspaces: &[KeyspaceInfo], name: &str) -> Option<Restore> {
+    /// The newest of the selected restores of a keyspace and its parts. An unfinished restore counts as the newest.
+    fn of(
+        keyspaces: &[KeyspaceInfo],
+        name: &str,
+        is_selected: impl Fn(&KeyspaceRestore) -> bool,
+    ) -> Option<Restore> {
         let records = keyspaces
             .iter()
             .filter(|it| it.name == name || it.part_of == name)
             .filter_map(|it| it.restore.as_ref())
             // `hansa site resume` records the ID 0, and restores nothing.
-            .filter(|it| it.id != 0);
+            .filter(|it| it.id != 0 && is_selected(it));
         let newest = records.max_by_key(|it| (it.finished_ms == 0, it.finished_ms))?;
         Some(Restore {
             id: newest.id,
@@ -46,11 +48,6 @@ impl Restore {
     /// The ID, as destinations see it.
     pub(crate) fn name(self) -> String {
         format!("{:016x}", self.id)
-    }
-
-    /// A node that lags behind can report an earlier restore, or an earlier state of the same restore.
-    fn is_after(self, known: Restore) -> bool {
-        self.id != known.id && (self.finished_ms == 0 || self.finished_ms > known.finished_ms)
     }
 
     /// Whether a position at this time is from before the restore. A node cannot tell that if the position is from an abandoned restore
@@ -79,6 +76,16 @@ impl Restore {
     }
 }
 
+/// Whether a restore had finished when a consumer began to read the keyspace at `since_ms`. Without that time, only a merge is taken to
+/// have come later.
+fn precedes(restore: &KeyspaceRestore, since_ms: u64) -> bool {
+    match since_ms {
+        _ if restore.finished_ms == 0 => false,
+        0 => !restore.is_merge,
+        _ => restore.finished_ms <= since_ms,
+    }
+}
+
 /// Whether a stream or a consumer failed because its position is from before a restore.
 pub(crate) fn is_restored(error: &anyhow::Error) -> bool {
     let error = error.downcast_ref::<Error>();
@@ -91,8 +98,6 @@ pub(crate) struct Restores<'a> {
     builder: Builder,
     /// The URL of each endpoint, and the connection to it.
     endpoints: Vec<(String, Option<Admin>)>,
-    /// Whether the last call of [`Restores::finished`] could read the records.
-    is_readable: bool,
 }
 
 impl<'a> Restores<'a> {
@@ -104,30 +109,34 @@ impl<'a> Restores<'a> {
             source,
             builder: connection.builder()?,
             endpoints: connection.urls().into_iter().map(|it| (it, None)).collect(),
-            is_readable: false,
         })
     }
 
     /// Waits while a restore is unfinished, and returns the newest restore. Returns `None` if there was none, or if the sink's user
     /// may not read the records.
     pub(crate) async fn finished(&mut self) -> Option<Restore> {
-        let source = self.source;
+        self.newest(|_| true).await
+    }
+
+    /// The newest restore that had finished when a consumer began to read the keyspace. `since_ms` is from the consumer's status.
+    pub(crate) async fn before(&mut self, since_ms: u64) -> Option<Restore> {
+        self.newest(|it| precedes(it, since_ms)).await
+    }
+
+    async fn newest(&mut self, is_selected: impl Fn(&KeyspaceRestore) -> bool) -> Option<Restore> {
+        let (source, name) = (self.source, &self.source.keyspace);
         loop {
-            let why = match self.read().await {
+            let keyspaces = self.read().await;
+            let why = match keyspaces.map(|it| Restore::of(&it, name, &is_selected)) {
                 Ok(Some(restore)) if restore.finished_ms == 0 => format!(
-                    "waiting for the restore of keyspace {} to finish",
-                    source.keyspace
+                    "waiting for the restore of keyspace {name} to finish; if it will not, run `hansa backup abandon {name}`"
                 ),
-                Ok(restore) => {
-                    self.is_readable = true;
-                    return restore;
-                }
+                Ok(restore) => return restore,
                 Err(error) if is_temporary(&error) => format!("retrying after an error: {error}"),
                 Err(error) => {
                     source.health.log(&format!(
                         "skipping the check for a restore of the keyspace, which needs the `status` permission: {error}"
                     ));
-                    self.is_readable = false;
                     return None;
                 }
             };
@@ -136,22 +145,8 @@ impl<'a> Restores<'a> {
         }
     }
 
-    /// Returns when a restore after `known` has begun.
-    pub(crate) async fn begun_after(&mut self, known: Option<Restore>) {
-        loop {
-            sleep(WATCH_INTERVAL).await;
-            // The sink's other calls report an outage.
-            if self.is_readable
-                && let Ok(Some(restore)) = self.read().await
-                && known.is_none_or(|it| restore.is_after(it))
-            {
-                return;
-            }
-        }
-    }
-
     /// Uses the endpoint with the newest configuration.
-    async fn read(&mut self) -> Result<Option<Restore>, Error> {
+    async fn read(&mut self) -> Result<Vec<KeyspaceInfo>, Error> {
         let mut calls = Vec::new();
         for (url, admin) in &mut self.endpoints {
             calls.push(topology(&self.builder, url, admin));
@@ -163,13 +158,13 @@ impl<'a> Restores<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        match replies.iter().max_by_key(|it| it.configuration_version) {
-            Some(newest) => Ok(Restore::of(&newest.keyspaces, &self.source.keyspace)),
+        match replies.into_iter().max_by_key(|it| it.configuration_version) {
+            Some(newest) => Ok(newest.keyspaces),
             // An endpoint that is down must not hide that the others deny access.
             None => errors
                 .into_iter()
                 .min_by_key(is_temporary)
-                .map_or(Ok(None), Err),
+                .map_or(Ok(Vec::new()), Err),
         }
     }
 }
@@ -195,8 +190,6 @@ fn is_temporary(error: &Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use hansa_client::admin::KeyspaceRestore;
-
     use super::*;
 
     #[test]
@@ -211,7 +204,7 @@ mod tests {
                 }),
                 ..KeyspaceInfo::default()
             };
-            Restore::of(&[keyspace], "orders")
+            Restore::of(&[keyspace], "orders", |_| true)
         };
         assert!(restore(0).is_none() && restore(1).is_some());
     }
@@ -245,14 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn lagging_node_does_not_look_like_a_new_restore() {
-        let restore = |id, finished_ms| Restore {
-            id,
-            to_ms: 1,
-            finished_ms,
-        };
-        let known = restore(2, 20);
-        assert!(restore(3, 0).is_after(known) && restore(3, 30).is_after(known));
-        assert!(!restore(2, 0).is_after(known) && !restore(1, 10).is_after(known));
+    fn consumer_follows_only_a_restore_that_finished_before_it_began() {
+        for (finished_ms, is_merge, since_ms, expected) in [
+            (20, false, 20, true),
+            (20, true, 21, true),
+            (20, false, 19, false),
+            (0, false, 19, false),
+            (20, false, 0, true),
+            (20, true, 0, false),
+        ] {
+            let restore = KeyspaceRestore {
+                finished_ms,
+                is_merge,
+                ..KeyspaceRestore::default()
+            };
+            assert_eq!(precedes(&restore, since_ms), expected, "{restore:?} {since_ms}");
+        }
     }
 }

@@ -1,32 +1,37 @@
 //! Creates a sink's consumer, and gives it a new position after a restore.
 //!
 //! No backup contains a consumer, so a restored keyspace normally has none. The sink tells the destination about the restore before it
-//! creates the consumer. A sink that is killed in between therefore tells it again.
+//! creates the consumer. A sink that is killed in between therefore tells it again. A consumer whose position is valid continues, whatever
+//! has been restored into its keyspace.
 
 use anyhow::{Context as _, bail};
 use hansa_client::{Client, Error, Start};
 
 use super::{Destination, Membership};
 use crate::clock::format_time;
-use crate::follow::{Restore, Source, may_pass};
+use crate::follow::{Restore, Restores, Source, may_pass};
 use crate::health::Dependency;
 
-/// Makes sure that the consumer exists. `is_outdated` says that an existing consumer's position is from before `restore`.
+/// Makes sure that the consumer exists. `is_outdated` says that an existing consumer's position is from a keyspace that a restore has replaced.
+/// Returns the restore after which the consumer began.
 pub(super) async fn join(
     client: &Client,
     source: &Source,
     membership: &Membership,
     destination: &impl Destination,
-    restore: Option<Restore>,
+    restores: &mut Restores<'_>,
     is_outdated: bool,
-) -> anyhow::Result<()> {
-    let health = &source.health;
-    let may_matter = restore.is_some() || membership.starts_with_rows;
-    let is_missing = may_matter && is_missing(client, source).await;
-    if membership.starts_with_rows && (is_missing || is_outdated) {
+) -> anyhow::Result<Option<Restore>> {
+    let (health, since_ms) = (&source.health, reads_since_ms(client, source).await);
+    let (is_missing, continues) = (since_ms.is_none(), since_ms.filter(|_| !is_outdated));
+    let restore = match continues {
+        Some(since_ms) => restores.before(since_ms).await,
+        None => restores.finished().await,
+    };
+    if membership.starts_with_rows && continues.is_none() {
         destination.check_origin(restore).await?;
     }
-    let outcome = match restore.filter(|_| is_missing || is_outdated) {
+    let outcome = match restore.filter(|_| continues.is_none()) {
         None => create(client, source, membership, None).await,
         Some(restore) => {
             health.log(&format!(
@@ -60,15 +65,19 @@ pub(super) async fn join(
         ),
         outcome if is_outdated => outcome.context("cannot rewind the sink's consumer"),
         outcome => outcome.context("cannot create the sink's consumer"),
-    }
+    }?;
+    Ok(restore)
 }
 
-/// A user who may not list the consumers may not create one either, so the sink then needs an existing consumer.
-async fn is_missing(client: &Client, source: &Source) -> bool {
+/// The time since which the consumer reads its keyspace, or 0 if that is unknown. `None` if the consumer is missing.
+async fn reads_since_ms(client: &Client, source: &Source) -> Option<u64> {
     let list = || client.consumers();
     let listed = source.health.wait_out(Dependency::Cluster, may_pass, list);
-    let listed = listed.await;
-    listed.is_ok_and(|all| all.iter().all(|it| it.name != source.name))
+    // A user who may not list the consumers may not create one either, so the sink then needs an existing consumer.
+    let Ok(all) = listed.await else {
+        return Some(0);
+    };
+    all.iter().find(|it| it.name == source.name).map(|it| it.since_ms)
 }
 
 /// Creates the consumer unless it exists. `start` replaces the configured starting position.

@@ -455,7 +455,9 @@ fn read_first() -> String {
 fn why_rerun_is_safe(doing: &str) -> Option<&'static str> {
     match doing {
         BACKUP => Some("the backup continues with the missing shards"),
-        RESTORE => Some("rows that were already restored are not changed"),
+        RESTORE => Some(
+            "rows that were already restored are not changed. To abandon the restore instead, run `hansa backup abandon`",
+        ),
         _ => None,
     }
 }

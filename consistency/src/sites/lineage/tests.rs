@@ -222,3 +222,54 @@ fn lineage_continues_with_hubs_and_lanes_of_the_previous_version() {
     assert!(lane.follow("b", &restored(2, "a", 500, 2000)).is_empty());
     assert!(lane.0.notice().contains("no longer keeps"));
 }
+
+/// Keyspace `former_id` after a backup of `predecessor` was merged into it.
+fn merged(former_id: u64, predecessor: &str) -> HubKeyspace {
+    HubKeyspace {
+        former_id,
+        ..restored(9, predecessor, 15, 100)
+    }
+}
+
+#[test]
+fn lineage_continues_after_a_merge_and_still_follows_a_later_restore() {
+    // The second backup is of a copy of this keyspace, and the third of a keyspace with another name.
+    let of_copy = HubKeyspace {
+        former_id: 1,
+        ..second_restore("copy", "orders")
+    };
+    for keyspace in [merged(1, "branch"), of_copy, merged(1, "")] {
+        let (mut lane, hub) = (Lane::new(), at("a", Some(&keyspace)));
+        assert_eq!(lane.0.step(hub), Step::Identify);
+        lane.0.identify(hub);
+        assert_eq!(lane.0.step(hub), Step::Continue);
+        assert_eq!(
+            (lane.0.first_lacking(), lane.0.notice()),
+            (None, String::new())
+        );
+
+        let merge = EarlierRestore {
+            cluster: keyspace.predecessor.clone(),
+            keyspace: "orders".to_owned(),
+            to_ms: keyspace.restored_to_ms,
+            finished_ms: keyspace.finished_ms,
+        };
+        let later = HubKeyspace {
+            earlier: vec![merge],
+            ..restored(4, "a", 250, 300)
+        };
+        assert!(lane.follow("b", &later).is_empty());
+    }
+}
+
+#[test]
+fn lineage_that_has_resumed_resends_only_for_a_backup_of_its_earlier_keyspace() {
+    let mut lane = Lane::new();
+    // The new hub could not record restores at first.
+    lane.0.resume(at("b", None));
+    lane.0.identify(at("b", Some(&created(2))));
+    let unrelated = merged(2, "branch");
+    assert_eq!(lane.0.step(at("b", Some(&unrelated))), Step::Identify);
+    assert_eq!(lane.clone().follow("b", &merged(2, "")), [0, 1, 2]);
+    assert_eq!(lane.follow("b", &merged(2, "a")), [1, 2]);
+}

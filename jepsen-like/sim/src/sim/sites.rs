@@ -43,6 +43,7 @@ const TRIALS: &[(&str, u64, Trial)] = &[
     ("grants", 3, |it| uploads::run(it, uploads::GRANTS)),
     ("copies", 3, |it| uploads::run(it, uploads::COPIES)),
     ("restores", 4, |it| uploads::run(it, uploads::RESTORES)),
+    ("merges", 2, |it| uploads::run(it, uploads::MERGES)),
     ("reloads", 2, |it| downloads::run(it, downloads::RELOADS)),
     ("failovers", 2, |it| {
         downloads::run(it, downloads::FAILOVERS)

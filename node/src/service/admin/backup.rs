@@ -342,8 +342,9 @@ impl Edge {
             policy,
             deadline,
             replaces_lost: match self.restore_of_rows(target.id) {
-                Some(restore) => restore.finished_ms == 0,
-                None => cluster != names.cluster(),
+                Some(restore) if restore.finished_ms == 0 => true,
+                Some(restore) if cluster == ClusterId::of(&restore.cluster) => false,
+                _ => cluster != names.cluster(),
             },
             is_reencrypted: false,
         };

@@ -3,7 +3,7 @@
 //! | Position | Result |
 //! | --- | --- |
 //! | A cursor of a predecessor | `CURSOR_TOO_OLD`, on which a copy restarts with the existing rows |
-//! | The existing rows, while the restore runs | A temporary error, so that a partial listing does not replace a copy |
+//! | The existing rows, while a restore fills an empty keyspace | A temporary error, so that a partial listing does not replace a copy |
 //! | A cursor of this keyspace | No error. The restored rows arrive as changes. |
 
 use hansa_consistency::changes::{Cursor, CursorError};
@@ -12,7 +12,7 @@ use hansa_consistency::session::TokenError;
 use hansa_consistency::unstable::Reason;
 
 use super::records::Predecessor;
-use super::{RESUMED, restored_time};
+use super::{RESUMED, restored_time, stopped_restore_advice};
 use crate::failure::Failure;
 use crate::service::Edge;
 
@@ -76,14 +76,15 @@ impl Edge {
     ) -> Result<(), Failure> {
         if self
             .restore_of(keyspace)
-            .is_none_or(|it| it.finished_ms > 0)
+            .is_none_or(|it| it.finished_ms > 0 || it.is_merge)
         {
             return Ok(());
         }
+        let names = self.names();
+        let name = names.keyspace_name(keyspace);
         let message = format!(
-            "keyspace `{}` is being restored, so a stream cannot list its rows yet; retry when the restore has finished, and run the \
-             restore command again if it has stopped",
-            self.names().keyspace_name(keyspace)
+            "keyspace `{name}` is being restored, so a stream cannot list its rows yet; retry when the restore has finished. {}",
+            stopped_restore_advice(name)
         );
         Err(Failure::rejected(Reason::TooStale, message))
     }

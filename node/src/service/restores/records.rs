@@ -10,12 +10,13 @@ use hansa_consistency::sites::{EarlierRestore, recorded_chain};
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
+use super::RESUMED;
 use crate::settings::Names;
 
 /// The losses and restores of keyspaces, by their numbers. Empty before stored format 5.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::service) struct RestoreRecords {
-    /// The newest restore of each keyspace that has been restored.
+    /// The first restore of each keyspace that has finished, or else the newest.
     newest: BTreeMap<u16, RestoreRecord>,
     /// The keyspaces that were lost. They stay listed after their purge.
     lost: BTreeSet<u16>,
@@ -34,6 +35,9 @@ pub(in crate::service) struct RestoreRecord {
     pub(super) finished_ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<StoredEarlierRestore>,
+    /// Versions before 0.5.0 remove this field when they change the catalog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_merge: bool,
 }
 
 /// The fields of `EarlierRestore`.
@@ -78,6 +82,7 @@ impl RestoreRecord {
             to_ms: restore.to_ms,
             finished_ms,
             earlier: stored.collect(),
+            is_merge: restore.is_merge,
         }
     }
 
@@ -95,6 +100,7 @@ impl RestoreRecord {
             to_ms: self.to_ms,
             finished_ms: self.finished_ms,
             earlier: earlier.collect(),
+            is_merge: self.is_merge,
         }
     }
 
@@ -167,15 +173,26 @@ impl RestoreRecords {
         names.named_keyspaces().filter_map(|(id, _)| self.get(id))
     }
 
-    /// Records the start or the end of a restore, and returns whether anything has changed. A restore that has finished stays finished.
+    /// Records the start or the end of a restore, and returns whether anything has changed. The record of a finished restore is permanent,
+    /// because readers identify the keyspace by it. The rows of a later restore are ordinary changes.
     pub(super) fn set(&mut self, keyspace: KeyspaceId, new: &RestoreRecord) -> bool {
+        let is_final =
+            |it: &RestoreRecord| it.finished_ms > 0 && (it.id != RESUMED || new.id == RESUMED);
         let is_known = self
             .get(keyspace)
-            .is_some_and(|it| it == new || (it.id == new.id && it.finished_ms > 0));
+            .is_some_and(|it| it == new || is_final(it));
         if !is_known {
             self.newest.insert(keyspace.0, new.clone());
         }
         !is_known
+    }
+
+    /// Removes the record of the restore `id` unless it has finished, and returns whether it did.
+    pub(super) fn abandon(&mut self, keyspace: KeyspaceId, id: u64) -> bool {
+        let is_open = self
+            .get(keyspace)
+            .is_some_and(|it| it.id == id && it.finished_ms == 0);
+        is_open && self.newest.remove(&keyspace.0).is_some()
     }
 
     pub(super) fn retain(&mut self, is_kept: impl Fn(KeyspaceId) -> bool) {
@@ -210,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_record_stays_finished_until_another_restore_replaces_it() {
+    fn the_first_finished_restore_is_permanent() {
         let record = |id, finished_ms| RestoreRecord {
             id,
             cluster: "old".to_owned(),
@@ -223,15 +240,20 @@ mod tests {
                 to_ms: 2,
                 finished_ms: 3,
             }],
+            is_merge: id == 1,
         };
         let (mut records, keyspace) = (RestoreRecords::default(), KeyspaceId(3));
         for (new, is_change, expected) in [
+            (record(RESUMED, 5), true, record(RESUMED, 5)),
+            (record(RESUMED, 6), false, record(RESUMED, 5)),
+            (record(u64::MAX, 0), true, record(u64::MAX, 0)),
             (record(1, 0), true, record(1, 0)),
             (record(1, 0), false, record(1, 0)),
             (record(1, 7), true, record(1, 7)),
             (record(1, 8), false, record(1, 7)),
             (record(1, 0), false, record(1, 7)),
-            (record(u64::MAX, 0), true, record(u64::MAX, 0)),
+            (record(2, 0), false, record(1, 7)),
+            (record(2, 9), false, record(1, 7)),
         ] {
             assert_eq!(records.set(keyspace, &new), is_change);
             records = serde_json::from_slice(&serde_json::to_vec(&records).unwrap()).unwrap();

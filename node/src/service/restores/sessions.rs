@@ -54,6 +54,10 @@ fn check_own_session(
     let Some(record) = record.filter(|it| it.id != RESUMED && seen_ms < it.finished_ms) else {
         return Ok(());
     };
+    // A keyspace that gets back a copy of its own rows has lost nothing.
+    if names.purged_before(keyspace).next().is_none() && record.cluster != names.cluster_id() {
+        return Ok(());
+    }
     let seen = record.predecessors().into_iter().find(|it| {
         it.cluster == names.cluster_id()
             && it.keyspace == names.keyspace_name(keyspace)

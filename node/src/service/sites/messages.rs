@@ -82,7 +82,14 @@ mirror!(
 mirror!(
     v1::HubKeyspace,
     sites::HubKeyspace,
-    [id, predecessor, restored_to_ms, finished_ms, replaces],
+    [
+        id,
+        predecessor,
+        restored_to_ms,
+        finished_ms,
+        replaces,
+        former_id
+    ],
     [origin, earlier]
 );
 mirror!(
@@ -100,7 +107,7 @@ mirror!(
 mirror!(
     v1::KeyspaceRestore,
     sites::RestoreRecord,
-    [id, cluster, keyspace, to_ms, finished_ms],
+    [id, cluster, keyspace, to_ms, finished_ms, is_merge],
     [earlier]
 );
 mirror!(

@@ -128,8 +128,10 @@ impl Edge {
             rand::random(),
             self.driver.now().wall_ms,
         );
+        let source = self.target(&spec.keyspace)?.id;
+        new.since = Some((source.0, self.hlc().ms()));
         if matches!(from, None | Some(v1::consumers_request::From::Rows(false))) {
-            new.replaced_lost_ms = self.time_if_recently_restored(self.target(&spec.keyspace)?.id);
+            new.replaced_lost_ms = self.time_if_recently_restored(source);
         }
         let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
         match self
@@ -278,7 +280,13 @@ impl Edge {
                 let found = found.filter(|it| it.0.spec == spec);
                 let (mut stored, expect) = found.ok_or_else(Failure::unknown_consumer)?;
                 match &place {
-                    Some(place) => stored.rewind(place, rand::random(), self.driver.now().wall_ms),
+                    Some(place) => {
+                        stored.rewind(place, rand::random(), self.driver.now().wall_ms);
+                        let source = self.target(&spec.keyspace)?.id.0;
+                        if stored.since.is_some_and(|it| it.0 != source) {
+                            stored.since = Some((source, self.hlc().ms()));
+                        }
+                    }
                     None => stored.retries += 1,
                 }
                 let left = Some(stored).filter(|_| !matches!(action, Action::Delete(_)));
@@ -442,6 +450,7 @@ fn described(name: String, stored: Stored, now_ms: u64) -> v1::ConsumerStatus {
     let spec = stored.spec;
     v1::ConsumerStatus {
         name,
+        since_ms: stored.since.map_or(0, |it| it.1),
         spec: Some(v1::ConsumerSpec {
             keyspace: spec.keyspace,
             key_prefix: spec.key_prefix.into(),

@@ -1,4 +1,4 @@
-//! `hansa backup create|verify|restore`: saves the rows of a running cluster to a directory, and restores them.
+//! `hansa backup create|verify|restore|abandon`: saves the rows of a running cluster to a directory, and restores them.
 //!
 //! A backup has one file for each shard. The file holds *pages*, which are batches of rows that a node has encoded. The
 //! *plan* lists what is being backed up and is written first. The *manifest* lists every file with its checksum and is
@@ -19,7 +19,7 @@
 //! 1. `args.rs`: the subcommands and their options.
 //! 2. `files.rs`: the files in the directory. The crate `hansa-backup` defines their format and encryption.
 //! 3. `shards.rs`: processing several shards concurrently.
-//! 4. `create.rs`, `verify.rs` and `restore.rs`: the three subcommands.
+//! 4. `create.rs`, `verify.rs`, `restore.rs` and `abandon.rs`: the subcommands.
 //! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
 //! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes, and reporting duplicates.
 //! 7. `shift.rs`: restoring a backup whose times are in the future.
@@ -27,6 +27,7 @@
 //! 9. `result.rs`: judging the rows that the nodes have read back.
 //! 10. `tables.rs`: checking that restored DynamoDB tables can be reached, and have their items.
 
+mod abandon;
 pub(crate) mod args;
 pub(crate) mod create;
 pub(crate) mod files;
@@ -55,6 +56,7 @@ pub(crate) async fn run(
         BackupCommand::Create(args) => create::run(reach, output, &args).await,
         BackupCommand::Verify { directory } => verify::run(output, &directory),
         BackupCommand::Restore(args) => restore::run(reach, output, &args).await,
+        BackupCommand::Abandon { keyspaces } => abandon::run(reach, output, &keyspaces).await,
     }
 }
 

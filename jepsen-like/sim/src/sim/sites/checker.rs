@@ -207,6 +207,8 @@ impl World {
 
     /// A lane is about to follow a restore. Decides which of the known limits apply.
     pub(super) fn on_followed_restore(&mut self, index: usize, keyspace: &str) {
+        let is_replaced = self.sites[index].described.generation > 1;
+        self.require(is_replaced, "the site started again after a merge");
         let (site, checker) = (&self.sites[index], &mut self.checker);
         let hub = site.described;
         let Some((lane, restore)) = site.outbox.lanes.get(keyspace).zip(hub.restore) else {

@@ -11,7 +11,7 @@ use hansa_consistency::request::{Found, Level};
 use hansa_consistency::sites::{
     Description, EarlierRestore, HubHost, HubKeyspace, HubVersion, KeyspaceLink, Placement,
     RecordHost, RestoreRecord, SiteStatus, UploadRecord, UploadRequest, apply_page, combined,
-    is_unrestored_for, recorded_chain,
+    id_after_restore, is_unrestored_for, recorded_chain,
 };
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::value::State;
@@ -38,7 +38,7 @@ const HUB_NODE: Origin = Origin {
 /// Identifies the hub's keyspaces, which are always replaced together.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Identity {
-    /// Counts the replacements, from 1. It is also the keyspaces' ID.
+    /// Counts the replacements, from 1. It is also the ID with which the keyspaces were created.
     pub(super) generation: u64,
     pub(super) cluster: u64,
     pub(super) restore: Option<Restore>,
@@ -46,7 +46,7 @@ pub(super) struct Identity {
 
 #[derive(Clone, Copy)]
 pub(super) struct Restore {
-    /// The generation of the backup, which the site cannot see.
+    /// The ID of the backup's keyspaces, which the site cannot see.
     pub(super) source: u64,
     pub(super) cluster: u64,
     pub(super) to_ms: u64,
@@ -56,6 +56,16 @@ pub(super) struct Restore {
 impl Identity {
     pub(super) fn awaits_restore(self) -> bool {
         self.generation > 1 && self.restore.is_none_or(|it| it.finished_ms == 0)
+    }
+
+    /// The ID of the keyspaces.
+    pub(super) fn id(self, rules: Rules) -> u64 {
+        let finished = self.restore.filter(|it| it.finished_ms > 0);
+        id_after_restore(
+            self.generation,
+            finished.map_or(0, |_| self.generation),
+            rules,
+        )
     }
 }
 
@@ -110,6 +120,7 @@ impl Hub {
             to_ms: it.to_ms,
             finished_ms: it.finished_ms,
             earlier: self.data.restores.iter().map(renamed).collect(),
+            is_merge: self.identity.generation == 1,
         });
         combined(self.identity.generation, &[(name, record)], rules)
     }
@@ -199,8 +210,14 @@ impl World {
             };
             data.restores.insert(0, own);
         }
+        // A backup from before the end of a merge does not identify its keyspace.
+        let is_identified = identity.restore.is_none_or(|it| it.finished_ms > 0);
         let restore = Restore {
-            source: identity.generation,
+            source: if is_identified {
+                identity.id(self.rules)
+            } else {
+                0
+            },
             cluster: identity.cluster,
             to_ms,
             finished_ms: 0,
@@ -228,6 +245,35 @@ impl World {
         self.note(format_args!(
             "generation {generation} is created in cluster {cluster}"
         ));
+    }
+
+    /// Begins, finishes or abandons a merge into the first keyspaces. The backup is of an unrelated cluster, or of a copy of this one. Its
+    /// rows are omitted, because they are like other writes at the hub.
+    pub(super) fn merge_backup(&mut self) {
+        let (identity, is_heads) = (&mut self.hub.identity, self.random.chance(500));
+        match &mut identity.restore {
+            _ if identity.generation > 1 => return,
+            None => {
+                identity.restore = Some(Restore {
+                    source: 0,
+                    cluster: 0,
+                    to_ms: self.now,
+                    finished_ms: 0,
+                });
+                let copy = EarlierRestore {
+                    cluster: identity.cluster.to_string(),
+                    keyspace: ORDERS.1.to_owned(),
+                    to_ms: self.now / 2,
+                    finished_ms: self.now,
+                };
+                self.hub.data.restores = is_heads.then_some(copy).into_iter().collect();
+            }
+            Some(merge) if merge.finished_ms > 0 => return,
+            Some(merge) if is_heads => merge.finished_ms = self.now,
+            Some(_) => (identity.restore, self.hub.data.restores) = (None, Vec::new()),
+        }
+        let state = self.hub.identity.restore.map(|it| it.finished_ms);
+        self.note(format_args!("the end of the merge is {state:?}"));
     }
 
     /// Begins or finishes the restore that the keyspaces await, from one of the last two backups.

@@ -38,8 +38,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Whether the hub's keyspaces of this generation have acknowledged every write.
-    pub(super) fn has_sent_everything(&self, generation: u64) -> bool {
+    /// Whether the hub's keyspaces with this ID have acknowledged every write.
+    pub(super) fn has_sent_everything(&self, hub_id: u64) -> bool {
         [ORDERS, POINTS].iter().all(|(id, name)| {
             self.outbox.lanes.get(*name).is_some_and(|lane| {
                 let is_sent =
@@ -48,7 +48,7 @@ impl Site {
                     && lane.chunks == 0
                     && lane.held.is_empty()
                     && lane.lineage.first_lacking().is_none()
-                    && lane.lineage.keyspace_id() == generation
+                    && lane.lineage.keyspace_id() == hub_id
             })
         })
     }

@@ -43,6 +43,7 @@ enum Event {
     BackUp,
     LoseKeyspaces,
     Restore,
+    MergeBackup,
 }
 
 /// The size of a trial, and the weight of each event.
@@ -125,6 +126,24 @@ pub(super) const RESTORES: Profile = Profile {
         (Event::Restart, 2),
         (Event::BackUp, 10),
         (Event::LoseKeyspaces, 4),
+        (Event::Restore, 40),
+    ],
+    ..UPLOADS
+};
+
+pub(super) const MERGES: Profile = Profile {
+    stall_rate: 5,
+    events: &[
+        (Event::Nothing, 120),
+        (Event::SitePut, 20),
+        (Event::SiteIncrement, 6),
+        (Event::HubWrite, 16),
+        (Event::Replicate, 5),
+        (Event::Outage, 2),
+        (Event::Restart, 2),
+        (Event::MergeBackup, 8),
+        (Event::BackUp, 10),
+        (Event::LoseKeyspaces, 1),
         (Event::Restore, 40),
     ],
     ..UPLOADS
@@ -276,6 +295,7 @@ impl Trial<'_> {
                 }
             }
             Event::Restore => world.restore(),
+            Event::MergeBackup => world.merge_backup(),
             _ => {}
         }
     }
@@ -293,10 +313,10 @@ impl Trial<'_> {
     fn is_settled(&self) -> bool {
         let accepted = self.accepted();
         let has_sent = self.shared.with(|world| {
-            let generation = world.hub.identity.generation;
+            let id = world.hub.identity.id(world.rules);
             accepted
                 .iter()
-                .all(|it| world.sites[*it].has_sent_everything(generation))
+                .all(|it| world.sites[*it].has_sent_everything(id))
         });
         accepted.len() <= 1 && has_sent && !self.requests.iter().any(|it| it.has_rows)
     }

@@ -96,7 +96,11 @@ impl Edge {
             let target =
                 self.linked_target(&user, Verb::Download, &request.keyspace, &request.prefix)?;
             let mut reply = self.download(&user, target, request).await?;
-            reply.hub_keyspace_id = keyspace.map_or(0, |it| it.id);
+            reply.hub_keyspace_id = match keyspace {
+                // The site has downloaded from this keyspace before its restore, so its cursor is valid. Another ID would make it reload.
+                Some(it) if known != 0 && known == it.former_id => known,
+                keyspace => keyspace.map_or(0, |it| it.id),
+            };
             let user = self.identify(shown).await;
             self.linked_target(&user, Verb::Download, &request.keyspace, &request.prefix)?;
             Ok(reply)

@@ -22,7 +22,7 @@ impl Edge {
         self.writes_format(FORMAT_5).unwrap_or(true)
     }
 
-    /// The value of `HubKeyspace.id`.
+    /// The value of `HubKeyspace.id` after the keyspace's restore, if it has one.
     fn id_for_sites(&self, cluster: &str, id: KeyspaceId) -> u64 {
         let restore = self.restore_of(id).map_or(0, |it| it.id);
         id_after_restore(hub_keyspace_id(cluster, id), restore, Rules::default())
@@ -39,7 +39,7 @@ impl Edge {
             .map(|it| (names.keyspace_name(it), self.restore_of(it).convert()))
             .collect();
         let Some(mut keyspace) = combined(
-            self.id_for_sites(names.cluster_id(), id),
+            hub_keyspace_id(names.cluster_id(), id),
             &records,
             Rules::default(),
         ) else {

@@ -1,4 +1,4 @@
-//! Warns about a consumer that starts at the present shortly after a restore from another cluster.
+//! Warns about a consumer that starts at the present shortly after a restore from another cluster has filled an empty keyspace.
 //!
 //! Backups do not contain consumers, and workers usually create theirs at startup. Such a consumer skips the changes that the lost one had
 //! not delivered. Rejecting it would break those workers, and starting it with the existing rows would repeat work that is done, so the
@@ -21,7 +21,8 @@ impl Edge {
         let (restore, now_ms) = (self.restore_of_rows(keyspace)?, self.hlc().ms());
         // A consumer that starts during the restore misses the rows that are already written.
         let is_new = restore.finished_ms == 0 || is_recent(restore.finished_ms, now_ms);
-        (is_new && restore.cluster != self.names().cluster_id()).then_some(now_ms)
+        (is_new && !restore.is_merge && restore.cluster != self.names().cluster_id())
+            .then_some(now_ms)
     }
 
     pub(super) fn update_backlog_warnings(&self, consumers: &[(String, Stored)]) {

@@ -31,7 +31,7 @@ Exits with code 0 if the backup is complete and intact, and 2 otherwise.")]
     #[command(after_help = "\
 The target cluster can have different regions, nodes and shard counts. Restored rows keep their original versions. In \
 the cluster that the backup came from, a restore therefore does not undo later writes or deletes. To recover deleted \
-data, restore into a new cluster. If the command is interrupted, run it again.
+data, restore into a new cluster. If the command is interrupted, run it again, or run `hansa backup abandon`.
 
 After the rows, the command creates the backup's indexes that the cluster lacks. In the keyspace that the backup came \
 from, it only prints the commands that create them, because they may have been dropped on purpose. A keyspace that was \
@@ -47,6 +47,17 @@ Examples:
   hansa backup restore backups/2026-01-01 --endpoint http://new-1:7101
   hansa backup restore backups/2026-01-01 carts stock")]
     Restore(RestoreArgs),
+    /// Abandon an unfinished restore, so that streams, sinks and edge sites stop waiting for it
+    #[command(after_help = "\
+Stop the restore command first. The rows that it has written stay. You can start the same restore again later.
+
+Examples:
+  hansa backup abandon
+  hansa backup abandon carts stock")]
+    Abandon {
+        /// Keyspaces whose restore to abandon, including their parts [default: all keyspaces]
+        keyspaces: Vec<String>,
+    },
 }
 
 #[derive(Args, Debug)]

@@ -1,4 +1,4 @@
-//! Decides which keyspaces of a restore replace lost ones, and stores their restore records (`hansa_backup::predecessor`).
+//! Decides which keyspaces of a restore may replace lost ones, and stores their restore records (`hansa_backup::predecessor`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +19,10 @@ const FORMAT_ATTEMPTS: u32 = 5;
 /// The records of one restore.
 pub(super) struct Records {
     by_keyspace: BTreeMap<String, KeyspaceRestore>,
-    /// The keyspaces that replace those of the backup, even if an earlier restore has finished. A part has the name of its parent.
+    /// The keyspaces that are not those of the backup, even if an earlier restore has finished. A part has the name of its parent.
     pub(super) replacements: BTreeSet<String>,
+    /// Those of the keyspaces and parts that are not known to have a complete backup of this predecessor.
+    incomplete: BTreeSet<String>,
 }
 
 impl Records {
@@ -32,6 +34,7 @@ impl Records {
         cluster: &ClusterInfo,
     ) -> Result<Records, Failure> {
         let (mut by_keyspace, mut replacements) = (BTreeMap::new(), BTreeSet::new());
+        let mut incomplete = BTreeSet::new();
         for saved in &plan.keyspaces {
             let (name, target) = (&saved.name, cluster.keyspace(&saved.name)?);
             if plan.cluster_id == cluster.id && !was_lost(manifest, target, nodes, cluster).await? {
@@ -52,17 +55,29 @@ impl Records {
                 to_ms,
                 &earlier,
             );
-            by_keyspace.extend(record.map(|it| (name.clone(), it)));
+            let existing = target.restore.as_ref();
+            if record.is_some() || existing.is_some_and(|it| it.cluster != plan.cluster_id) {
+                incomplete.insert(name.clone());
+            }
+            if let Some(mut record) = record {
+                // The rows of an interrupted restore do not make its repetition a merge.
+                record.is_merge = match existing.filter(|it| it.finished_ms == 0) {
+                    Some(interrupted) => interrupted.is_merge,
+                    None => is_in_use(name, nodes, cluster).await?,
+                };
+                by_keyspace.insert(name.clone(), record);
+            }
         }
         Ok(Records {
             by_keyspace,
             replacements,
+            incomplete,
         })
     }
 
-    /// Whether this restore fills the keyspace in place of a lost one.
+    /// Whether this restore may fill the keyspace in place of a lost one.
     pub(super) fn has(&self, keyspace: &str) -> bool {
-        self.by_keyspace.contains_key(keyspace)
+        self.incomplete.contains(keyspace)
     }
 
     /// Records the start of the restore. Returns whether the cluster can store the records.
@@ -135,8 +150,17 @@ async fn was_lost(
     if name == CATALOG || !files.any(|(shard, note)| shard.keyspace == *name && note.rows > 0) {
         return Ok(false);
     }
+    Ok(!is_in_use(name, nodes, cluster).await?)
+}
+
+/// Whether a keyspace has rows or tombstones.
+async fn is_in_use(
+    name: &str,
+    nodes: &ReachableNodes,
+    cluster: &ClusterInfo,
+) -> Result<bool, Failure> {
     let request = RestoreProgressRequest {
-        keyspace: name.clone(),
+        keyspace: name.to_owned(),
         ..RestoreProgressRequest::default()
     };
     let mut failover = nodes.failover(name)?;
@@ -144,9 +168,9 @@ async fn was_lost(
         .run(|node| node.restore_progress(request.clone()))
         .await
     {
-        Ok(reply) => Ok(reply.record.is_empty() && !reply.is_in_use),
+        Ok(reply) => Ok(reply.is_in_use || !reply.record.is_empty()),
         // Such a cluster could not store a record either.
-        Err(error) if lacks_format(&error, cluster) => Ok(false),
+        Err(error) if lacks_format(&error, cluster) => Ok(true),
         Err(error) => Err(Failure::Call(error, RESTORE.to_owned())),
     }
 }

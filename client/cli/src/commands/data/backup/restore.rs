@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hansa_backup::counts::add;
@@ -11,6 +11,7 @@ use hansa_backup::indexes::SavedIndex;
 use hansa_backup::page::shifted_back;
 use hansa_backup::tables::{CATALOG, REPLACED_WITHIN};
 use hansa_client::admin::{KeyspaceInfo, RestoreCounts};
+use hansa_client::{Applied, ErrorKind};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -42,6 +43,8 @@ struct RestoreJob {
     progress: Arc<Progress>,
     /// The rows that the nodes have read back, by keyspace.
     counts: Mutex<BTreeMap<String, RestoreCounts>>,
+    /// The pages that were sent, and whose outcome is not known yet.
+    unanswered: AtomicU64,
 }
 
 impl RestoreJob {
@@ -117,6 +120,7 @@ pub(super) async fn run(
         backup: plan.id,
         progress: Progress::new("restored", RESTORE, shards.len()),
         counts: Mutex::default(),
+        unanswered: AtomicU64::new(0),
     });
     restore_shards(&work, &shards).await?;
     // Another command may restore the other half of a table.
@@ -153,9 +157,14 @@ async fn restore_shards(work: &Arc<RestoreJob>, shards: &[Shard]) -> Result<(), 
     let one = |at: usize| restore(Arc::clone(work), shards[at].clone());
     let restored = each(&work.progress, one).await;
     let rows = work.progress.rows.load(Ordering::Relaxed);
-    restored.map_err(|failure| match rows {
-        0 => failure,
-        _ => Failure::Partly(Box::new(failure)),
+    let is_in_doubt = work.unanswered.load(Ordering::Relaxed) > 0;
+    restored.map_err(|failure| match failure {
+        _ if rows > 0 => Failure::Partly(Box::new(failure)),
+        Failure::Interrupted(_, what) if is_in_doubt => Failure::Interrupted(Applied::Maybe, what),
+        // The nodes also deny the other pages.
+        Failure::Call(ref error, _) if error.kind() == ErrorKind::Denied => failure,
+        _ if is_in_doubt => Failure::Partly(Box::new(failure)),
+        _ => failure,
     })
 }
 
@@ -297,7 +306,10 @@ async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
             let shifted = shifted_back(&page.page.into(), *shift_ms);
             page = shifted.map_err(|it| damaged(it.to_string()))?.into();
         }
-        let counts = merge(&mut failover, &shard.keyspace, page).await?;
+        work.unanswered.fetch_add(1, Ordering::Relaxed);
+        let counts = merge(&mut failover, &shard.keyspace, page).await;
+        work.unanswered.fetch_sub(1, Ordering::Relaxed);
+        let counts = counts?;
         add(
             work.counts().entry(shard.keyspace.clone()).or_default(),
             counts,

@@ -102,6 +102,10 @@ pub(crate) struct Stored {
     /// When the consumer was created, if it may replace a consumer that a restore has lost. A rewind clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replaced_lost_ms: Option<u64>,
+    /// The number of the keyspace that the consumer reads, and the cluster time since which it does. Versions before 0.5.0 drop this field
+    /// when they save.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<(u16, u64)>,
 }
 
 impl Spec {
@@ -157,6 +161,7 @@ impl Stored {
             members: BTreeMap::new(),
             leases: BTreeMap::new(),
             replaced_lost_ms: None,
+            since: None,
         };
         stored.rewind(place, run, now_ms);
         stored
