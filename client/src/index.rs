@@ -118,6 +118,17 @@ impl IndexSpec {
         self
     }
 
+    /// Makes a write fail with `INVALID` if a field of the index has another type or exceeds its
+    /// size limit, for example a JSON number in a string field. Otherwise such a row is not indexed,
+    /// and so is not checked for uniqueness. A field may still be absent or `null`.
+    ///
+    /// The index must be [unique](IndexSpec::unique). To add this option to an existing index,
+    /// create the index again.
+    pub fn require_types(mut self) -> IndexSpec {
+        self.0.require_types = true;
+        self
+    }
+
     /// Confirms that `order` fields from values, and hashes of unique values, may be stored
     /// unencrypted. A cluster with encryption at rest requires this for such an index.
     pub fn order_unencrypted(mut self) -> IndexSpec {
@@ -160,7 +171,7 @@ impl Client {
         let reply = self
             .change_index("create_index", keyspace, name, action)
             .await?;
-        check_json_required(&spec.0, &reply).map_err(|it| it.in_call("create_index", keyspace))?;
+        check_requirements(&spec.0, &reply).map_err(|it| it.in_call("create_index", keyspace))?;
         Ok(reply.changed)
     }
 
@@ -195,8 +206,8 @@ impl Client {
     /// Compares the entries of an index with the rows on every node, and returns one result per node.
     ///
     /// The index is correct if no result has `missing` entries, `duplicates` or an `error`. One of
-    /// the nodes counts the `duplicates` and the rows with `invalid_json` for all nodes. If a ready
-    /// unique index has duplicates, its check starts again.
+    /// the nodes counts the `duplicates` and the rows with `invalid_json` or a `wrong_type` for all
+    /// nodes. If a ready unique index has duplicates, its check starts again.
     ///
     /// The comparison reads all indexed rows. It takes many requests, each with its own deadline.
     ///
@@ -212,7 +223,8 @@ impl Client {
         self.verify_pages(keyspace, name, false).await
     }
 
-    /// Like [`verify_index`](Client::verify_index), but only counts the rows with `invalid_json`.
+    /// Like [`verify_index`](Client::verify_index), but only counts the rows with `invalid_json` or a
+    /// `wrong_type`.
     #[doc(hidden)]
     pub async fn find_invalid_json(
         &self,
@@ -277,13 +289,19 @@ fn request(keyspace: &str, name: &str, action: Option<Action>) -> v1::IndexesReq
 }
 
 /// Rejects the reply of an older node, which creates the index without the option that it does not know.
-fn check_json_required(sent: &v1::IndexSpec, reply: &v1::IndexesReply) -> Result<(), Error> {
+fn check_requirements(sent: &v1::IndexSpec, reply: &v1::IndexesReply) -> Result<(), Error> {
+    let lacking = |created: &v1::IndexSpec| {
+        let json = (sent.require_json && !created.require_json).then_some("require_json");
+        json.or((sent.require_types && !created.require_types).then_some("require_types"))
+    };
     let mut created = reply.indexes.iter().filter_map(|it| it.spec.as_ref());
-    if !sent.require_json || created.all(|it| it.require_json) {
+    let Some(option) = created.find_map(lacking) else {
         return Ok(());
-    }
-    let message = "the index exists, but this node does not support `require_json`; upgrade all \
-                   nodes, and create the index again";
+    };
+    let message = format!(
+        "the index exists, but this node does not support `{option}`; upgrade all nodes, and \
+         create the index again"
+    );
     let (kind, applied) = (ErrorKind::Invalid, Applied::Maybe);
     Err(Error::new(kind, applied, "NOT_SERVED", message))
 }
@@ -300,10 +318,16 @@ fn add_page(nodes: &mut Vec<IndexVerification>, page: IndexVerification) {
     sum.stale += page.stale;
     sum.duplicates += page.duplicates;
     sum.invalid_json += page.invalid_json;
-    sum.invalid_json_keys.extend(page.invalid_json_keys);
-    sum.invalid_json_keys.truncate(SAMPLES_MAX);
-    sum.invalid_json_sorts.extend(page.invalid_json_sorts);
-    sum.invalid_json_sorts.truncate(SAMPLES_MAX);
+    sum.wrong_type += page.wrong_type;
+    for (samples, more) in [
+        (&mut sum.invalid_json_keys, page.invalid_json_keys),
+        (&mut sum.invalid_json_sorts, page.invalid_json_sorts),
+        (&mut sum.wrong_type_keys, page.wrong_type_keys),
+        (&mut sum.wrong_type_sorts, page.wrong_type_sorts),
+    ] {
+        samples.extend(more);
+        samples.truncate(SAMPLES_MAX);
+    }
     if sum.error.is_empty() {
         sum.error = page.error;
     }
@@ -314,8 +338,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_creation_fails_if_the_node_has_ignored_require_json() {
-        let (plain, strict) = (IndexSpec::new().0, IndexSpec::new().require_json().0);
+    fn a_creation_fails_if_the_node_has_ignored_a_requirement() {
+        let plain = IndexSpec::new().0;
         let reply = |spec: &v1::IndexSpec| v1::IndexesReply {
             indexes: vec![IndexInfo {
                 spec: Some(spec.clone()),
@@ -323,10 +347,15 @@ mod tests {
             }],
             ..v1::IndexesReply::default()
         };
-        assert!(check_json_required(&plain, &reply(&plain)).is_ok());
-        assert!(check_json_required(&strict, &reply(&strict)).is_ok());
-        let error = check_json_required(&strict, &reply(&plain)).unwrap_err();
-        assert_eq!(error.reason(), "NOT_SERVED");
+        assert!(check_requirements(&plain, &reply(&plain)).is_ok());
+        for IndexSpec(strict) in [
+            IndexSpec::new().require_json(),
+            IndexSpec::new().require_types(),
+        ] {
+            assert!(check_requirements(&strict, &reply(&strict)).is_ok());
+            let error = check_requirements(&strict, &reply(&plain)).unwrap_err();
+            assert_eq!(error.reason(), "NOT_SERVED");
+        }
     }
 
     #[test]
@@ -341,6 +370,9 @@ mod tests {
             invalid_json: 6 * count,
             invalid_json_keys: vec![Bytes::from_static(b"key"); count as usize],
             invalid_json_sorts: vec![Bytes::new(); count as usize],
+            wrong_type: 7 * count,
+            wrong_type_keys: vec![Bytes::from_static(b"other"); count as usize],
+            wrong_type_sorts: vec![Bytes::new(); count as usize],
             error: error.to_owned(),
             ..IndexVerification::default()
         };

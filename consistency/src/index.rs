@@ -178,6 +178,16 @@ impl Index {
         fields.is_some_and(|fields| all.any(|it| fields.is_invalid_json(it)))
     }
 
+    /// The first field that a row has with another type or beyond its size limit, so that the index omits the row. A field that is
+    /// absent or `null` does not count.
+    pub fn wrongly_typed_field(&self, row: &Row, value: &[u8]) -> Option<&IndexField> {
+        let fields = RowFields::new(row, value).filter(|it| self.covers(it))?;
+        let matched = self.matched.iter().map(|it| (it, MATCH_BYTES_MAX));
+        let mut all = matched.chain(self.ordered.iter().map(|it| (it, ORDER_BYTES_MAX)));
+        all.find(|it| fields.has_wrong_type(it.0, it.1))
+            .map(|it| it.0)
+    }
+
     fn covers(&self, fields: &RowFields<'_>) -> bool {
         let is_covered = match (&self.map_field, fields.row.field()) {
             (None, _) => !fields.row.has_element(),

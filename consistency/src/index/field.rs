@@ -141,6 +141,18 @@ impl<'a> RowFields<'a> {
         (document.as_ref()).is_none_or(|it| it.has_invalid_string_at(pointer))
     }
 
+    /// Whether a field is present and not `null`, but has another type or exceeds `most` bytes.
+    pub(super) fn has_wrong_type(&self, field: &IndexField, most: usize) -> bool {
+        let is_present = || match &field.source {
+            Source::Json(pointer) => {
+                let document = self.document.get().and_then(Option::as_ref);
+                document.is_some_and(|it| it.has_value_at(pointer)) && !self.is_invalid_json(field)
+            }
+            Source::Value | Source::Key | Source::Sort => true,
+        };
+        self.extract(field, most).is_none() && is_present()
+    }
+
     /// The sortable bytes of a field, or `None` if the field is missing, has another type or exceeds `most` bytes.
     pub(super) fn extract(&self, field: &IndexField, most: usize) -> Option<Cow<'_, [u8]>> {
         let text = match &field.source {

@@ -42,6 +42,11 @@ impl<'a> Document<'a> {
         matches!(self.text_at(pointer), Some([b'"', inner @ .., b'"']) if unescape(inner).is_none())
     }
 
+    /// Whether a value other than `null` exists at a JSON pointer.
+    pub(super) fn has_value_at(&self, pointer: &str) -> bool {
+        self.text_at(pointer).is_some_and(|it| it != b"null")
+    }
+
     fn text_at(&self, pointer: &str) -> Option<&'a [u8]> {
         let mut at = 0;
         for token in pointer.split('/').skip(1) {

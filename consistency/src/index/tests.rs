@@ -55,6 +55,29 @@ fn a_value_is_invalid_json_if_that_hides_a_field() {
 }
 
 #[test]
+fn a_field_has_a_wrong_type_if_it_is_present_but_cannot_be_indexed() {
+    let index = index(
+        vec![json("/a", FieldKind::String)],
+        vec![json("/n", FieldKind::Number)],
+    );
+    let long = format!(r#"{{"a":"{}"}}"#, "x".repeat(MATCH_BYTES_MAX + 1));
+    for (value, expected) in [
+        (r#"{"a":"x","n":"7"}"#, None),
+        (r#"{"a":null,"b":4711}"#, None),
+        (r#"{"a":4711,"b":NaN}"#, None),
+        (r#"{"a":"\ud83d"}"#, None),
+        (r#"{"a":4711}"#, index.matched.first()),
+        (r#"{"a":true}"#, index.matched.first()),
+        (r#"{"a":["x"]}"#, index.matched.first()),
+        (&long, index.matched.first()),
+        (r#"{"n":"seven"}"#, index.ordered.first()),
+    ] {
+        let found = index.wrongly_typed_field(&row("k"), value.as_bytes());
+        assert_eq!(found, expected, "{value}");
+    }
+}
+
+#[test]
 fn json_pointers_find_these_strings() {
     let cases: [(&str, &str, Option<&str>); 18] = [
         (r#" { "a" : "x" } "#, "/a", Some("x")),

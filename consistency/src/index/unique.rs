@@ -14,11 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use siphasher::sip128::SipHasher24;
 
-use super::{Index, IndexQuery, POSITION, Selection};
+use super::{Index, IndexQuery, POSITION, Selection, Source};
 use crate::clock::Hlc;
 use crate::key::{KeyRange, Order, Row, ShardId};
 use crate::limits::TTL_MS_MAX;
-use crate::limits::indexes::OWNER_MARGIN_MS;
+use crate::limits::indexes::{JSON_DEPTH_MAX, OWNER_MARGIN_MS};
 
 /// An index in which no two rows may have equal `match` fields.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +35,8 @@ pub struct UniqueIndex {
     pub default_ttl: Option<Duration>,
     /// Whether a write is rejected if its value is not valid JSON. Otherwise, the index does not include such a value.
     pub requires_json: bool,
+    /// Whether a write is rejected if a field has a wrong type. Otherwise, the index does not include such a value.
+    pub requires_types: bool,
     /// Whether duplicates have been found, and no later check has ended without any. An owner row then names only one of a value's rows.
     pub has_duplicates: bool,
 }
@@ -45,6 +47,34 @@ impl UniqueIndex {
         let has_prefix = |it: &Bytes| it.starts_with(&self.index.key_prefix);
         row.shard().keyspace == self.index.id.keyspace
             && row.parts().is_some_and(|it| has_prefix(&it.partition))
+    }
+
+    /// Why the index rejects a value, as the rest of a sentence that starts with "the value".
+    pub(crate) fn violation(&self, row: &Row, value: &[u8]) -> Option<String> {
+        let name = &self.name;
+        if !(self.requires_json || self.requires_types) || !self.covers(row) {
+            return None;
+        }
+        if self.requires_json && self.index.is_invalid_json(row, value) {
+            return Some(format!(
+                "is not valid JSON, which the unique index `{name}` requires, so nothing was written; JSON has no NaN or Infinity, must \
+                 be valid Unicode, and can be nested {JSON_DEPTH_MAX} levels deep"
+            ));
+        }
+        let field = self
+            .requires_types
+            .then(|| self.index.wrongly_typed_field(row, value))??;
+        let source = match &field.source {
+            Source::Json(pointer) => pointer,
+            Source::Value => "value",
+            Source::Key => "key",
+            Source::Sort => "sort",
+        };
+        Some(format!(
+            "does not fit the unique index `{name}`, so nothing was written: the field `{source}` must have the type {}, and be \
+             within the size limit of indexed fields",
+            field.kind.name()
+        ))
     }
 
     /// The owner row for a value of `row`, or `None` if the index does not include that value.

@@ -30,6 +30,8 @@ pub struct SavedIndex {
     unique: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     require_json: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    require_types: bool,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -54,6 +56,7 @@ impl SavedIndex {
             order_unencrypted: spec.order_unencrypted,
             unique: spec.unique,
             require_json: spec.require_json,
+            require_types: spec.require_types,
         }
     }
 
@@ -68,6 +71,7 @@ impl SavedIndex {
             order_unencrypted: self.order_unencrypted,
             unique: self.unique,
             require_json: self.require_json,
+            require_types: self.require_types,
         }
     }
 
@@ -77,11 +81,12 @@ impl SavedIndex {
     }
 
     /// Whether a listing has an index with this name. A unique index must also have the same definition, but may have gained
-    /// `require_json`.
+    /// `require_json` or `require_types`.
     pub fn is_in(&self, listed: &[IndexInfo]) -> bool {
         listed.iter().map(SavedIndex::of).any(|mut other| {
             other.order_unencrypted = self.order_unencrypted;
             other.require_json &= self.require_json;
+            other.require_types &= self.require_types;
             match self.unique {
                 true => other == *self,
                 false => other.keyspace == self.keyspace && other.name == self.name,
@@ -103,6 +108,16 @@ impl SavedIndex {
     pub fn command_requiring_json(&self) -> String {
         SavedIndex {
             require_json: true,
+            ..self.clone()
+        }
+        .command()
+    }
+
+    /// Like [`SavedIndex::command`], but with the option that rejects fields of a wrong type.
+    #[doc(hidden)]
+    pub fn command_requiring_types(&self) -> String {
+        SavedIndex {
+            require_types: true,
             ..self.clone()
         }
         .command()
@@ -130,6 +145,9 @@ impl SavedIndex {
         }
         if self.require_json {
             options += " --require-json";
+        }
+        if self.require_types {
+            options += " --require-types";
         }
         self.command_with("create", &options)
     }
@@ -357,6 +375,7 @@ mod tests {
             order_unencrypted: true,
             unique: true,
             require_json: true,
+            require_types: true,
         };
         let saved = SavedIndex::of(&IndexInfo {
             keyspace: "orders".to_owned(),
@@ -373,7 +392,7 @@ mod tests {
         assert_eq!(plain.command_after_error_in(CONSENT_FIELD), saved.command());
         assert_eq!(
             saved.command(),
-            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique --require-json"
+            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique --require-json --require-types"
         );
     }
 

@@ -214,7 +214,7 @@ impl Edge {
         let id = self.parent_keyspace(&request.keyspace)?;
         let definition = Definition::new(&self.names(), id, &request.name, spec)?;
         self.check_store_suits(&definition)?;
-        self.check_nodes_can_require_json(&definition)?;
+        self.check_nodes_enforce_requirements(&definition)?;
         if spec.unique {
             // A keyspace that is linked to a hub also gets rows from there.
             let left = deadline.saturating_duration_since(Instant::now());
@@ -229,7 +229,7 @@ impl Edge {
                 return Ok(true);
             }
             let has_gained =
-                catalog.add_consent_of(&definition) | catalog.add_json_requirement_of(&definition);
+                catalog.add_consent_of(&definition) | catalog.add_requirements_of(&definition);
             Ok((!is_new && catalog.repeat_failed_check(&definition, &mut round)) || has_gained)
         };
         let created = within(deadline, self.change_catalog(add));

@@ -94,8 +94,10 @@ impl Edge {
         self: &Arc<Edge>,
         mut call: Call,
         bytes: usize,
-        evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
+        mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
     ) -> Result<Committed, Failure> {
+        let inspect_types = self.type_inspector(&call);
+        let evaluate = move |values: &[Observed]| evaluate(values).inspect(&inspect_types);
         let accepted = self.accept_transaction(&mut call, bytes, evaluate).await;
         let accepted =
             accepted.inspect_err(|it| self.metrics.transactions.count_call(it.reason))?;

@@ -799,7 +799,7 @@ pub struct IndexesRequest {
     /// Only the deadline applies.
     #[prost(message, optional, tag = "7")]
     pub options: ::core::option::Option<RequestOptions>,
-    /// Limits `verify` to the search for values that are not valid JSON, which reads each row only once.
+    /// Limits `verify` to the search for invalid JSON and for fields of a wrong type, which reads each row only once.
     #[prost(bool, tag = "30")]
     pub json_only: bool,
     #[prost(oneof = "indexes_request::Action", tags = "3, 4, 5")]
@@ -823,7 +823,8 @@ pub mod indexes_request {
         Verify(bool),
     }
 }
-/// The definition of an index. It cannot change, except that it can gain `order_unencrypted` and `require_json`.
+/// The definition of an index. It cannot change, except that it can gain `order_unencrypted`, `require_json` and
+/// `require_types`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct IndexSpec {
     /// The fields that a query compares for equality. At most 4.
@@ -851,6 +852,11 @@ pub struct IndexSpec {
     /// version 0.4.0 on all nodes. A repeated creation can add it.
     #[prost(bool, tag = "30")]
     pub require_json: bool,
+    /// Rejects a write with INVALID if a field of the index has a wrong type or exceeds its size limit. Otherwise such a
+    /// row is not indexed, and so is not checked for uniqueness. A field may still be absent or `null`. It requires
+    /// `unique` and stored format 6. A repeated creation can add it.
+    #[prost(bool, tag = "31")]
+    pub require_types: bool,
 }
 /// One field of an index. A row is indexed only if it has all fields, with the right types.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -984,6 +990,16 @@ pub struct IndexVerification {
     /// The sort key for each of those partition keys.
     #[prost(bytes = "bytes", repeated, tag = "33")]
     pub invalid_json_sorts: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The rows that the index omits because a field has a wrong type or exceeds its size limit. A field that is absent or
+    /// `null` does not count. Add up all nodes, as for `duplicates`. Absent before version 0.5.0.
+    #[prost(uint64, tag = "34")]
+    pub wrong_type: u64,
+    /// The partition keys of up to 10 of those rows. Only rows that the caller may get are included.
+    #[prost(bytes = "bytes", repeated, tag = "35")]
+    pub wrong_type_keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The sort key for each of those partition keys.
+    #[prost(bytes = "bytes", repeated, tag = "36")]
+    pub wrong_type_sorts: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// One row returned by a scan.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -202,6 +202,20 @@ fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
     let verified = json_of(&home, "index verify locks by-id", 1);
     assert_eq!(verified["invalid_json_rows"][0]["key"], "json/ida");
 
+    let number = r#"kv put locks json/ida {"id":4711} --level strong"#;
+    home.ok(&words(number));
+    let typed = format!("{strict} --require-types");
+    for command in [&strict, "index verify locks by-id"] {
+        let warned = text_of(&home, command, 0);
+        for part in ["1 row has a field of another type", "json/ida", &typed] {
+            assert!(warned.contains(part), "{warned}");
+        }
+    }
+    assert!(text_of(&home, &typed, 0).contains("options updated"));
+    assert!(text_of(&home, number, 3).contains("`/id` must have the type string"));
+    let verified = json_of(&home, "index verify locks by-id", 1);
+    assert_eq!(verified["wrong_type_rows"][0]["key"], "json/ida");
+
     let rejected = text_of(&home, "kv put users cem a@x --level strong", 3);
     for part in ["NOT_UNIQUE", "`by-email`", "applied: no", "index query"] {
         assert!(rejected.contains(part), "{rejected}");

@@ -16,7 +16,7 @@ use super::plan::{Evaluation, Evaluator};
 use crate::clock::Hlc;
 use crate::index::{IndexQuery, UniqueIndex, owner_ttl, time_to_live};
 use crate::key::Row;
-use crate::limits::indexes::{JSON_DEPTH_MAX, OWNER_CHANGES_MAX};
+use crate::limits::indexes::OWNER_CHANGES_MAX;
 use crate::mutants::Mutant;
 use crate::request::Level;
 use crate::transaction::steps::unexpected_answer;
@@ -72,7 +72,7 @@ impl<'a, H: Host> Evaluator<'a, '_, H> {
         else {
             return Ok(());
         };
-        self.check_json(writes)?;
+        self.check_values(writes)?;
         let (changes, mut failed) = self.owner_changes(values, writes);
         if changes.len() > OWNER_CHANGES_MAX {
             let message = format!(
@@ -119,25 +119,16 @@ impl<'a, H: Host> Evaluator<'a, '_, H> {
         Ok(())
     }
 
-    /// Rejects a value that an index cannot parse, if that index requires JSON.
-    fn check_json(&self, writes: &[Option<Write>]) -> Result<(), Refusal> {
-        let strict = self.call.unique.iter().filter(|it| it.requires_json);
-        for (unique, (at, write)) in strict.flat_map(|it| repeat(it).zip(writes.iter().enumerate()))
-        {
-            let (row, value) = (
-                self.row(at),
-                write.as_ref().and_then(|it| it.value.as_ref()),
-            );
-            if unique.covers(row) && value.is_some_and(|it| unique.index.is_invalid_json(row, it)) {
-                let value = match self.call.targets.len() {
-                    1 => "the value".to_owned(),
-                    _ => format!("the value of items[{at}]"),
+    /// Rejects a value that an index would omit, if that index requires JSON or the types of its fields.
+    fn check_values(&self, writes: &[Option<Write>]) -> Result<(), Refusal> {
+        let all = self.call.unique.iter();
+        for (unique, (at, write)) in all.flat_map(|it| repeat(it).zip(writes.iter().enumerate())) {
+            let value = write.as_ref().and_then(|it| it.value.as_ref());
+            if let Some(problem) = value.and_then(|it| unique.violation(self.row(at), it)) {
+                let message = match self.call.targets.len() {
+                    1 => format!("the value {problem}"),
+                    _ => format!("the value of items[{at}] {problem}"),
                 };
-                let message = format!(
-                    "{value} is not valid JSON, which the unique index `{}` requires, so nothing was written; JSON has no NaN or \
-                     Infinity, must be valid Unicode, and can be nested {JSON_DEPTH_MAX} levels deep",
-                    unique.name
-                );
                 return Err(Refusal::not_applied(Reason::Invalid, message));
             }
         }

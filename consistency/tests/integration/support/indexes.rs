@@ -9,6 +9,7 @@
 //!      on=NODES                        sends the list only to these nodes
 //!      unique                          all later transactions check the index; a plain write is not checked, like a restore
 //!      unique requires_json            the same, and those transactions reject values that are not valid JSON
+//!      unique requires_types           the same, and those transactions reject fields of a wrong type
 //!      via=NODE                        NODE proposes a catalog with the unique index, which raises a barrier (`barriers.rs`);
 //!                                      only the transactions that are planned under that version or a later one check the index
 //! duplicates NAME yes|no               sets whether later transactions assume that the unique index has duplicates
@@ -98,7 +99,10 @@ impl Definitions {
             ordered: fields("order"),
         };
         index.validate().expect("a valid definition");
-        if matches!(words.from(3), ["unique"] | ["unique", "requires_json"]) {
+        if matches!(
+            words.from(3),
+            ["unique"] | ["unique", "requires_json" | "requires_types"]
+        ) {
             let keyspace = topology.keyspace(index.id.keyspace).expect("a keyspace");
             self.unique.push(UniqueIndex {
                 name: words.at(1).to_owned(),
@@ -107,6 +111,7 @@ impl Definitions {
                 shards: keyspace.shards,
                 default_ttl: keyspace.ttl,
                 requires_json: words.from(4) == ["requires_json"],
+                requires_types: words.from(4) == ["requires_types"],
                 has_duplicates: false,
             });
         }

@@ -1,4 +1,4 @@
-//! Tests of the option `require_json`, and of a verification's search for duplicates and invalid JSON.
+//! Tests of the options `require_json` and `require_types`, and of a verification's search for duplicates and omitted rows.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use hansa_consistency::unstable::{Command, Request};
 use serde_json::{Value, json};
 
 use super::indexes::call;
-use super::{ALONE, Running, run};
+use super::{ALONE, Running, Who, run};
 
 /// More shards than one page scans.
 const SHARDS: u16 = 5;
@@ -41,6 +41,11 @@ async fn put(node: &Running, key: &str, value: &str) -> Result<(), &'static str>
 
 /// Returns the duplicates, the rows that are not JSON, and the sampled keys.
 async fn verify(node: &Running, name: &str) -> (u64, u64, Vec<Value>) {
+    search(node, name, "invalid_json").await
+}
+
+/// Like [`verify`], for the rows that the field `kind` of a verification counts.
+async fn search(node: &Running, name: &str, kind: &str) -> (u64, u64, Vec<Value>) {
     let mut request = json!({"keyspace": "users", "name": name, "verify": true});
     let mut found = (0, 0, Vec::new());
     loop {
@@ -49,8 +54,8 @@ async fn verify(node: &Running, name: &str) -> (u64, u64, Vec<Value>) {
         let count = |field: &str| page[field].as_str().unwrap().parse::<u64>().unwrap();
         assert_eq!(page["error"], "");
         found.0 += count("duplicates");
-        found.1 += count("invalid_json");
-        let keys = page["invalid_json_keys"].as_array().unwrap();
+        found.1 += count(kind);
+        let keys = page[format!("{kind}_keys")].as_array().unwrap();
         found.2.extend_from_slice(keys);
         if reply["next_page_token"] == "" {
             return found;
@@ -132,4 +137,55 @@ async fn require_json_can_be_added_to_a_unique_index_and_verification_counts_ear
     for name in ["email", "plain"] {
         assert_eq!(verify(&node, name).await, (0, 1, vec![json!("b")]));
     }
+}
+
+#[tokio::test]
+async fn a_wrong_type_is_reported_until_it_is_corrected_and_can_be_rejected() {
+    const NUMBER: &str = r#"{"email":4711}"#;
+    let node = start().await;
+    let is_reported = async || {
+        let warnings = node.edge.status_reply(&Who::Anybody).index_warnings;
+        warnings
+            .iter()
+            .any(|it| it.contains("hansa index verify users email"))
+    };
+    let correct = async || {
+        put(&node, "a", ADA).await.unwrap();
+        assert_eq!(search(&node, "email", "wrong_type").await, (0, 0, vec![]));
+        assert!(!is_reported().await);
+    };
+
+    // The first row is older than the index, and the second is newer.
+    put(&node, "a", NUMBER).await.unwrap();
+    for (name, unique) in [("email", true), ("plain", false)] {
+        node.create_index("users", name, spec("/email", unique, false))
+            .await;
+    }
+    node.until(is_reported).await;
+    correct().await;
+    put(&node, "a", NUMBER).await.unwrap();
+    node.until(is_reported).await;
+    for name in ["email", "plain"] {
+        assert_eq!(
+            search(&node, name, "wrong_type").await,
+            (0, 1, vec![json!("a")])
+        );
+    }
+    assert!(is_reported().await);
+
+    let create = async |name: &str, unique| {
+        let mut strict = spec("/email", unique, false);
+        strict["require_types"] = true.into();
+        let request = json!({"keyspace": "users", "name": name, "create": strict});
+        call(&node, "indexes", &request)
+            .await
+            .map(|it| it["changed"] == true)
+    };
+    assert_eq!(create("plain", false).await, Err("INVALID"));
+    assert_eq!(create("email", true).await, Ok(true));
+    assert_eq!(create("email", true).await, Ok(false));
+    correct().await;
+    assert_eq!(put(&node, "b", NUMBER).await, Err("INVALID"));
+    put(&node, "b", r#"{"email":null}"#).await.unwrap();
+    assert!(!is_reported().await);
 }

@@ -5,7 +5,7 @@
 //! same way.
 
 mod consent;
-mod json;
+mod requirements;
 mod unique;
 
 use std::collections::BTreeMap;
@@ -57,6 +57,9 @@ pub(super) struct Definition {
     pub(super) unique: Option<Uniqueness>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     require_json: bool,
+    /// Set only from stored format 6 on, because earlier versions ignore it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    require_types: bool,
 }
 
 /// The source and the type of a field, as in the API.
@@ -125,10 +128,11 @@ impl Definition {
             order_unencrypted: spec.order_unencrypted,
             unique: spec.unique.then(Uniqueness::new),
             require_json: spec.require_json,
+            require_types: spec.require_types,
         };
         let validated = definition.index(id)?.validate();
         validated.map_err(|why| Failure::invalid("create", why))?;
-        definition.check_json_requirement()?;
+        definition.check_requirements()?;
         definition.check_keyspace(names)?;
         definition.check_unique(names)?;
         Ok(definition)
@@ -158,11 +162,7 @@ impl Definition {
                 return Err(Failure::wrong_type("keyspace", message));
             }
         }
-        let reads_values = self
-            .matched
-            .iter()
-            .chain(&self.ordered)
-            .any(Field::reads_value);
+        let reads_values = self.reads_values();
         match with_parts(names, id).find(|it| reads_values && names.keys_of(*it).is_some()) {
             Some(encrypted) => Err(Failure::invalid(
                 "create",
@@ -173,6 +173,12 @@ impl Definition {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Whether a field comes from the value of a row.
+    pub(super) fn reads_values(&self) -> bool {
+        let mut fields = self.matched.iter().chain(&self.ordered);
+        fields.any(Field::reads_value)
     }
 
     pub(super) fn keyspace(&self) -> KeyspaceId {
@@ -207,6 +213,7 @@ impl Definition {
             order_unencrypted: self.order_unencrypted,
             unique: self.unique.is_some(),
             require_json: self.require_json,
+            require_types: self.require_types,
         }
     }
 

@@ -17,7 +17,7 @@
 //! 3. `unique/check.rs`: step 3.
 //! 4. `unique/queue.rs`: the queued rows.
 //! 5. `unique/duplicates.rs`: listing the duplicates.
-//! 6. `unique/warnings.rs`: warnings and metrics.
+//! 6. `unique/warnings.rs` and `unique/wrong_types.rs`: warnings and metrics.
 //! 7. `unique/sweep.rs`: deleting the owner rows of dropped indexes.
 
 mod check;
@@ -27,6 +27,7 @@ mod register;
 mod sweep;
 mod warnings;
 mod writes;
+mod wrong_types;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -40,6 +41,7 @@ use hansa_consistency::unstable::{Command, Request};
 use tokio::time::Instant;
 
 use self::check::{Check, Wait};
+use self::wrong_types::Sightings;
 use super::AppliedCatalog;
 use crate::failure::Failure;
 use crate::service::Edge;
@@ -66,6 +68,7 @@ pub(super) struct UniqueState {
     queues: Mutex<BTreeMap<KeyspaceId, Instant>>,
     /// Held while a duplicate starts a new check.
     restarting: tokio::sync::Mutex<()>,
+    sightings: Arc<Sightings>,
 }
 
 impl AppliedCatalog {
@@ -99,7 +102,11 @@ pub(in crate::service) fn checked_row(request: &Request) -> Option<&Row> {
 impl Edge {
     /// Runs this node's checks for duplicates until the future is dropped.
     pub(crate) async fn check_unique_indexes(self: &Arc<Edge>) {
-        tokio::join!(self.check_existing_rows(), self.check_queued_rows());
+        tokio::join!(
+            self.check_existing_rows(),
+            self.check_queued_rows(),
+            self.store_sightings()
+        );
     }
 
     /// Sets the current unique indexes of the keyspaces that a transaction writes. A registration keeps the index that it names.

@@ -1,7 +1,7 @@
 //! Verifies an index. Each call checks one page on one node, and the page token leads through all steps:
 //!
 //! 1. Every node compares its entries with its rows.
-//! 2. If the index is unique or has JSON fields, one node scans the values of the keyspace, and of each part (`verify/values.rs`).
+//! 2. If the index is unique or has fields from values, one node scans the values of the keyspace, and of each part (`verify/values.rs`).
 //!
 //! `verify/cursors.rs` keeps the position within a step.
 
@@ -174,7 +174,7 @@ impl Edge {
             }
         }
         let definition = applied.catalog.definitions().find(|it| it.number == number);
-        if definition.is_some_and(|it| it.reads_json() || (it.unique.is_some() && !json_only)) {
+        if definition.is_some_and(|it| it.reads_values() || it.unique.is_some()) {
             for keyspace in with_parts(&names, id) {
                 let scanner = self.scanner(&all, keyspace, current);
                 steps.extend(scanner.map(|it| Step::Values(keyspace, it)));

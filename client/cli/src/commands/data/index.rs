@@ -1,10 +1,10 @@
 //! `hansa index`: creates, lists, queries, verifies and drops secondary indexes. See `docs/build/indexes.md`.
 //!
-//! `args.rs` defines the subcommands, `wait.rs` follows a new index, and `report.rs` prints listings and verifications. `invalid_json.rs`
-//! describes the rows that an index cannot parse. A query is printed like a scan, so it is implemented in `kv/index_query.rs`.
+//! `args.rs` defines the subcommands, `wait.rs` follows a new index, and `report.rs` prints listings and verifications. `omitted.rs`
+//! describes the rows that an index cannot read. A query is printed like a scan, so it is implemented in `kv/index_query.rs`.
 
 pub(crate) mod args;
-mod invalid_json;
+mod omitted;
 mod report;
 mod wait;
 
@@ -14,7 +14,7 @@ use hansa_client::{Client, Error};
 use serde_json::json;
 
 use self::args::{IndexCommand, IndexName, NewIndex};
-use self::invalid_json::InvalidRows;
+use self::omitted::OmittedRows;
 use super::kv;
 use super::kv::args::{KvCommand, KvOptions};
 use crate::connect::client_in;
@@ -91,13 +91,13 @@ async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<C
         true => format!("{done}, and ready"),
         false => format!("{done}, but not ready"),
     };
-    let invalid = invalid_json::count(&client, output, &info).await;
-    if let Some(problem) = invalid.problem(&info) {
+    let omitted = omitted::count(&client, output, &info).await;
+    for problem in omitted.iter().filter_map(|it| it.problem(&info)) {
         output.remark(&format!("warning: {problem}"));
     }
     let findings = Findings {
         duplicates: info.duplicates,
-        invalid,
+        omitted: omitted.into(),
     };
     let code = print_change(output, index, changed, &state, findings);
     if let Some(problem) = uniqueness_problem(&info) {
@@ -122,7 +122,7 @@ fn effect<E>(changed: bool, unique: bool, before: &Result<Option<IndexInfo>, E>)
 #[derive(Default)]
 struct Findings {
     duplicates: u64,
-    invalid: InvalidRows,
+    omitted: Vec<OmittedRows>,
 }
 
 /// Prints the result of a creation or a drop, and returns the exit code.
@@ -136,8 +136,8 @@ fn print_change(
     let IndexName { keyspace, name } = index;
     let mut shown = json!({"keyspace": keyspace, "name": name, "changed": changed});
     let mut code = Code::Ok;
-    if findings.invalid.count > 0 {
-        shown["invalid_json"] = findings.invalid.count.into();
+    for rows in findings.omitted.iter().filter(|it| it.count > 0) {
+        shown[rows.field()] = rows.count.into();
     }
     if findings.duplicates > 0 {
         shown["duplicates"] = findings.duplicates.into();

@@ -119,6 +119,7 @@ pub(super) fn definition(number: u32, salt: u64, shards: u16) -> UniqueIndex {
         shards,
         default_ttl: None,
         requires_json: false,
+        requires_types: false,
         has_duplicates: false,
     }
 }

@@ -23,6 +23,10 @@ pub(in crate::service::indexes) struct Uniqueness {
     /// 0.3.0 does not set it, and removes it when it changes the catalog.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fenced_ms: Option<u64>,
+    /// Whether a row with a field of a wrong type has been seen since the last scan that found none. Versions before 0.5.0 remove it when
+    /// they change the catalog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::service::indexes) has_wrong_types: bool,
 }
 
 impl Uniqueness {
@@ -32,6 +36,7 @@ impl Uniqueness {
             round: 0,
             duplicates: None,
             fenced_ms: None,
+            has_wrong_types: false,
         }
     }
 
@@ -102,6 +107,7 @@ impl Definition {
             shards: policy.shards,
             default_ttl: policy.ttl,
             requires_json: self.require_json,
+            requires_types: self.require_types,
             has_duplicates: unique.has_duplicates(),
         }))
     }
@@ -201,6 +207,16 @@ impl Catalog {
             unique.fenced_ms.get_or_insert(fenced_ms);
         }
         has_ended
+    }
+
+    /// Returns whether the index is unique, and had the other value.
+    pub(in crate::service::indexes) fn set_wrong_types(
+        &mut self,
+        number: u32,
+        are_found: bool,
+    ) -> bool {
+        let unique = self.uniqueness_mut(number);
+        unique.is_some_and(|it| std::mem::replace(&mut it.has_wrong_types, are_found) != are_found)
     }
 
     fn uniqueness_mut(&mut self, number: u32) -> Option<&mut Uniqueness> {

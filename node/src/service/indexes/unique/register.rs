@@ -27,6 +27,7 @@ impl Edge {
         };
         let times = (self.hlc(), expires_at);
         let Some(request) = index.first_registration(row, value, times, deadline) else {
+            self.indexes.unique.sightings.inspect(index, row, value);
             return Ok(true);
         };
         match self.execute(request).await {

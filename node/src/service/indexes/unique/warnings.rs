@@ -10,7 +10,7 @@ use crate::service::Edge;
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
 impl Edge {
-    /// A warning for each index with duplicates, for each check that has waited long, and for each queue that has long had rows.
+    /// A warning for each index with duplicates or wrong types, for each check that has waited long, and for each queue that has long had rows.
     pub(in crate::service) fn unique_warnings(&self) -> Vec<String> {
         let (names, applied, state) = (self.names(), self.applied_catalog(), &self.indexes.unique);
         let mut warnings = Vec::new();
@@ -27,6 +27,12 @@ impl Edge {
                 };
                 warnings.push(format!(
                     "{subject} {problem}; `hansa index list {keyspace}` shows the next steps"
+                ));
+            }
+            if applied.has_wrong_types(id.number) {
+                warnings.push(format!(
+                    "{subject} does not check some rows, because a field has another type or is too long; `hansa index verify \
+                     {keyspace} {name}` lists them, and ends this warning when none is left"
                 ));
             }
             let waits = lock(&state.waits);

@@ -1,4 +1,4 @@
-//! Scans a keyspace for values that are not valid JSON, and for the duplicates of a unique index.
+//! Scans a keyspace for values that are not valid JSON, for fields of a wrong type, and for the duplicates of a unique index.
 //!
 //! Of the rows that have one unique value, the owner row names at most one. The search therefore compares each row with its owner row by
 //! a read in the local region. A difference can also come from a concurrent write or from a lagging replica, so a transaction decides. That
@@ -35,28 +35,50 @@ pub(super) struct ScanPosition {
     started: u16,
     /// Whether the scan searches for duplicates. The first page decides, because a later page may find the check that this scan started.
     searches: Option<bool>,
+    has_wrong_types: bool,
 }
+
+/// The partition keys and the sort keys of some rows.
+type Samples<'a> = (&'a mut Vec<Bytes>, &'a mut Vec<Bytes>);
 
 /// Counts a row that is not valid JSON, and keeps its key as a sample.
 fn add_invalid(result: &mut v1::IndexVerification, row: &Row) {
     result.invalid_json += 1;
-    if result.invalid_json_keys.len() < SAMPLES_MAX
-        && let Some(parts) = row.parts()
-    {
-        result.invalid_json_keys.push(parts.partition);
-        result.invalid_json_sorts.push(parts.sort);
+    add_sample(
+        (
+            &mut result.invalid_json_keys,
+            &mut result.invalid_json_sorts,
+        ),
+        row,
+    );
+}
+
+fn add_wrong_type(result: &mut v1::IndexVerification, row: &Row) {
+    result.wrong_type += 1;
+    add_sample(
+        (&mut result.wrong_type_keys, &mut result.wrong_type_sorts),
+        row,
+    );
+}
+
+fn add_sample((keys, sorts): Samples<'_>, row: &Row) {
+    if let Some(parts) = row.parts().filter(|_| keys.len() < SAMPLES_MAX) {
+        keys.push(parts.partition);
+        sorts.push(parts.sort);
     }
 }
 
 /// Removes the samples whose partition key must not be shown.
 pub(super) fn retain_samples(result: &mut v1::IndexVerification, is_shown: impl Fn(&[u8]) -> bool) {
-    let keys = std::mem::take(&mut result.invalid_json_keys);
-    let sorts = std::mem::take(&mut result.invalid_json_sorts);
-    for (key, sort) in keys.into_iter().zip(sorts) {
-        if is_shown(&key) {
-            result.invalid_json_keys.push(key);
-            result.invalid_json_sorts.push(sort);
-        }
+    for (keys, sorts) in [
+        (
+            &mut result.invalid_json_keys,
+            &mut result.invalid_json_sorts,
+        ),
+        (&mut result.wrong_type_keys, &mut result.wrong_type_sorts),
+    ] {
+        let all = keys.drain(..).zip(sorts.drain(..));
+        (*keys, *sorts) = all.filter(|it| is_shown(&it.0)).unzip();
     }
 }
 
@@ -111,6 +133,8 @@ impl Edge {
                 };
                 if index.is_invalid_json(&row, &value) {
                     add_invalid(&mut result, &row);
+                } else if index.wrongly_typed_field(&row, &value).is_some() {
+                    add_wrong_type(&mut result, &row);
                 }
                 if let Some(unique) = &unique
                     && let Some(owner) = unique.owner_of(&row, Some(&value))
@@ -130,6 +154,14 @@ impl Edge {
             return Ok((result, None));
         }
         let is_last = position.open.is_empty() && position.started >= shards;
+        position.has_wrong_types |= result.wrong_type > 0;
+        if is_last {
+            let edge = self.shared()?;
+            let stored = edge.store_wrong_types(id.number, position.has_wrong_types);
+            if let Err(failure) = stored.await {
+                result.error = failure.reason.to_owned();
+            }
+        }
         Ok((result, (!is_last).then_some(position)))
     }
 
@@ -183,13 +215,17 @@ mod tests {
     fn samples_are_limited_and_keep_their_sort_keys_when_others_are_hidden() {
         let mut result = v1::IndexVerification::default();
         for at in 0..12_u8 {
-            let row = Row::new(KeyspaceId(1), 1, &[b'a' + at], &[at], None);
-            add_invalid(&mut result, &row.unwrap());
+            let row = Row::new(KeyspaceId(1), 1, &[b'a' + at], &[at], None).unwrap();
+            add_invalid(&mut result, &row);
+            add_wrong_type(&mut result, &row);
         }
         assert_eq!(result.invalid_json_keys.len(), SAMPLES_MAX);
         retain_samples(&mut result, |key| key == b"c");
         assert_eq!(result.invalid_json, 12);
         assert_eq!(result.invalid_json_keys, [Bytes::from_static(b"c")]);
         assert_eq!(result.invalid_json_sorts, [Bytes::from_static(&[2])]);
+        assert_eq!(result.wrong_type, 12);
+        assert_eq!(result.wrong_type_keys, result.invalid_json_keys);
+        assert_eq!(result.wrong_type_sorts, result.invalid_json_sorts);
     }
 }

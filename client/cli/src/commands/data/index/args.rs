@@ -24,7 +24,7 @@ regions have arrived and the existing rows are checked. If they have duplicates,
 
 Examples:
   hansa index create orders by-status --match /status:string --order /placed:number --wait
-  hansa index create accounts by-email --match /email:string --unique --require-json
+  hansa index create accounts by-email --match /email:string --unique --require-json --require-types
   hansa index create users by-town --map-field town --match value:string"
     )]
     Create(NewIndex),
@@ -58,14 +58,14 @@ Examples:
   hansa index query orders by-status open --start-after 1001 --start-after-order 1700000000
   hansa index query accounts by-email --duplicates --level strong")]
     Query(Box<IndexQueryArgs>),
-    /// Compare an index with the rows on every node, and search for duplicates and invalid JSON
+    /// Compare an index with the rows on every node, and search for duplicates, invalid JSON and wrong types
     #[command(after_help = "\
 Exits with code 1 if a row is missing from the index on any node, if a node was not checked completely, or if a unique \
 index is still checking its rows or has duplicates. A ready index with duplicates starts a new check. Stale entries \
 belong to no row. Queries skip them, so they are not a failure.
 
-Rows that are not valid JSON are counted, and some of their keys are shown if you may read them. They are a failure only \
-if the index has --require-json.
+Rows that are not valid JSON or have a field of another type are counted, and some of their keys are shown if you may \
+read them. They are a failure only if the index has --require-json or --require-types, respectively.
 
 Example:
   hansa index verify orders by-status")]
@@ -110,6 +110,10 @@ pub(crate) struct NewIndex {
     /// for uniqueness. To add this to an existing index, repeat its command with this flag
     #[arg(long, requires = "unique")]
     require_json: bool,
+    /// Reject a write if a field has another type or is too long, such as a JSON number in a string field; otherwise such a row
+    /// is not checked for uniqueness. To add this to an existing index, repeat its command with this flag
+    #[arg(long, requires = "unique")]
+    require_types: bool,
     /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if a node that
     /// stores the keyspace encrypts data at rest. To allow this for an existing index, repeat its command with this flag
     #[arg(long)]
@@ -141,7 +145,7 @@ fn field(text: &str) -> Result<FieldArg, String> {
 impl NewIndex {
     /// Whether the command has an option that an existing index can gain.
     pub(super) fn may_add_option(&self) -> bool {
-        self.require_json || self.order_unencrypted
+        self.require_json || self.require_types || self.order_unencrypted
     }
 
     pub(super) fn spec(&self) -> IndexSpec {
@@ -160,6 +164,9 @@ impl NewIndex {
         }
         if self.require_json {
             spec = spec.require_json();
+        }
+        if self.require_types {
+            spec = spec.require_types();
         }
         if self.order_unencrypted {
             spec = spec.order_unencrypted();

@@ -4,7 +4,7 @@ use hansa_backup::indexes::{SavedIndex, awaited, duplicates_problem, uniqueness_
 use hansa_client::admin::{IndexField, IndexInfo, IndexNode, IndexVerification};
 use serde_json::{Value as Json, json};
 
-use super::invalid_json::InvalidRows;
+use super::omitted::OmittedRows;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
 use crate::terminal::text::Encoding;
@@ -78,10 +78,12 @@ fn index_row(index: &IndexInfo) -> Vec<String> {
         let one = |it: &IndexField| format!("{}:{}", it.source, it.r#type);
         cell(&fields.iter().map(one).collect::<Vec<_>>().join(" "))
     };
-    let unique = match (spec.unique, spec.require_json) {
-        (false, _) => "no",
-        (true, false) => "yes",
-        (true, true) => "yes, requires JSON",
+    let unique = match (spec.unique, spec.require_json, spec.require_types) {
+        (false, ..) => "no",
+        (true, false, false) => "yes",
+        (true, true, false) => "yes, requires JSON",
+        (true, false, true) => "yes, requires types",
+        (true, true, true) => "yes, requires JSON and types",
     };
     let check = check_progress(index).map(|it| format!("; {it}"));
     vec![
@@ -137,6 +139,7 @@ fn index_json(index: &IndexInfo) -> Json {
         "order_unencrypted": spec.order_unencrypted,
         "unique": spec.unique,
         "require_json": spec.require_json,
+        "require_types": spec.require_types,
         "state": state(index),
         "ready": index.ready,
         "waiting_for": index.waiting_for,
@@ -168,9 +171,9 @@ fn violations(index: &IndexInfo, nodes: &[IndexVerification]) -> Vec<String> {
     let found = duplicates_problem(index, "this verification", found_duplicates(nodes));
     let found = found.or_else(|| outdated_check(index, nodes));
     let mut all = Vec::from_iter(found.or_else(|| uniqueness_problem(index)));
-    if requires_json(index) {
-        all.extend(InvalidRows::of(nodes).problem(index));
-    }
+    let omitted = OmittedRows::of(nodes);
+    let forbidden = omitted.iter().filter(|it| it.is_rejected_by(index));
+    all.extend(forbidden.filter_map(|it| it.problem(index)));
     all
 }
 
@@ -187,10 +190,6 @@ fn outdated_check(index: &IndexInfo, nodes: &[IndexVerification]) -> Option<Stri
     })
 }
 
-fn requires_json(index: &IndexInfo) -> bool {
-    index.spec.as_ref().is_some_and(|it| it.require_json)
-}
-
 /// Prints the results, and returns the exit code. `index` is from a listing after the verification.
 pub(super) fn verification(
     output: Output,
@@ -205,7 +204,7 @@ pub(super) fn verification(
                 .to_owned(),
         ),
     }
-    let invalid = InvalidRows::of(nodes);
+    let omitted = OmittedRows::of(nodes);
     let printed = if output.is_json() {
         let node = |it: &IndexVerification| {
             json!({
@@ -218,15 +217,18 @@ pub(super) fn verification(
                 "error": unless_empty(&it.error),
             })
         };
-        output.json(&json!({
+        let mut shown = json!({
             "verified": problems.is_empty(),
             "checking": index.is_some_and(|it| it.checking),
             "duplicates": index.map_or(0, |it| it.duplicates),
             "found_duplicates": found_duplicates(nodes),
-            "invalid_json": invalid.count,
-            "invalid_json_rows": invalid.samples_json(),
             "nodes": nodes.iter().map(node).collect::<Json>(),
-        }))
+        });
+        for rows in &omitted {
+            shown[rows.field()] = rows.count.into();
+            shown[format!("{}_rows", rows.field())] = rows.samples_json();
+        }
+        output.json(&shown)
     } else {
         let row = |it: &IndexVerification| {
             let mut cells = vec![it.node.clone(), it.region.clone()];
@@ -240,11 +242,16 @@ pub(super) fn verification(
         ];
         output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
     };
-    let lenient = index.filter(|it| !requires_json(it));
-    if let Some(problem) = lenient.and_then(|it| invalid.problem(it)) {
-        output.remark(&format!("warning: {problem}"));
+    for rows in &omitted {
+        let lenient = index.filter(|it| !rows.is_rejected_by(it));
+        if let Some(problem) = lenient.and_then(|it| rows.problem(it)) {
+            output.remark(&format!("warning: {problem}"));
+        }
     }
     let (remark, code) = match problems.is_empty() {
+        true if omitted.iter().any(|it| it.count > 0) => {
+            ("every node has indexed the other rows".to_owned(), Code::Ok)
+        }
         true => ("the index is complete on every node".to_owned(), Code::Ok),
         false => (problems.join("\n"), Code::No),
     };

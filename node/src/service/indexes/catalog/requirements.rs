@@ -1,9 +1,10 @@
-//! The option `require_json`, with which a unique index rejects values that it cannot parse. An existing index can gain the option, but
-//! never loses it.
+//! The options `require_json` and `require_types`, with which a unique index rejects values that it would omit. An existing index can
+//! gain them, but never loses them.
 //!
-//! Version 0.3.0 decodes a catalog that has the option, but ignores the option and omits it when it changes the catalog. The first use
-//! therefore requires that every node has reported its support.
+//! An earlier version decodes a catalog that has such an option, but ignores the option and omits it when it changes the catalog. The first
+//! use of `require_json` therefore requires that every node has reported its support, and `require_types` requires stored format 6.
 
+use hansa_consistency::configuration::FORMAT_6;
 use hansa_consistency::unstable::Reason;
 
 use super::{Catalog, Definition};
@@ -12,12 +13,17 @@ use crate::service::Edge;
 
 impl Definition {
     /// Whether a field has a JSON pointer as its source.
-    pub(in crate::service::indexes) fn reads_json(&self) -> bool {
+    fn reads_json(&self) -> bool {
         let mut fields = self.matched.iter().chain(&self.ordered);
         fields.any(|it| it.0.starts_with('/'))
     }
 
-    pub(super) fn check_json_requirement(&self) -> Result<(), Failure> {
+    pub(super) fn check_requirements(&self) -> Result<(), Failure> {
+        if self.require_types && self.unique.is_none() {
+            let message =
+                "only a unique index can reject writes; set `unique`, or omit `require_types`";
+            return Err(Failure::invalid("create.require_types", message));
+        }
         let message = if !self.require_json {
             return Ok(());
         } else if self.unique.is_none() {
@@ -32,20 +38,19 @@ impl Definition {
 }
 
 impl Catalog {
-    /// Copies the option of a repeated creation to the existing index. Returns whether that index lacked it.
-    pub(in crate::service::indexes) fn add_json_requirement_of(
+    /// Copies the options of a repeated creation to the existing index. Returns whether that index lacked one.
+    pub(in crate::service::indexes) fn add_requirements_of(
         &mut self,
         repeated: &Definition,
     ) -> bool {
         let mut all = self.definitions.iter_mut();
         let known = all.find(|it| it.keyspace == repeated.keyspace && it.name == repeated.name);
-        match known {
-            Some(known) if repeated.require_json && !known.require_json => {
-                known.require_json = true;
-                true
-            }
-            _ => false,
-        }
+        known.is_some_and(|known| {
+            let before = (known.require_json, known.require_types);
+            known.require_json |= repeated.require_json;
+            known.require_types |= repeated.require_types;
+            before != (known.require_json, known.require_types)
+        })
     }
 }
 
@@ -68,11 +73,17 @@ fn check_support(node: &str, is_supported: Option<bool>) -> Result<(), Failure> 
 }
 
 impl Edge {
-    /// Rejects a definition with the option unless all nodes enforce it. An evicted node serves no strong writes, so it does not count.
-    pub(in crate::service::indexes) fn check_nodes_can_require_json(
+    /// Rejects a definition with an option unless all nodes enforce it. An evicted node serves no strong writes, so it does not count.
+    pub(in crate::service::indexes) fn check_nodes_enforce_requirements(
         &self,
         definition: &Definition,
     ) -> Result<(), Failure> {
+        if definition.require_types && !self.writes_format(FORMAT_6)? {
+            return Err(Failure::change_refused(
+                "`require_types` requires stored format 6, which the cluster does not write yet; nothing was changed. Upgrade and start \
+                 all nodes, remove any `format_max` setting, and try again",
+            ));
+        }
         let applied = self.applied_catalog();
         if !definition.require_json || applied.catalog.definitions().any(|it| it.require_json) {
             return Ok(());
