@@ -124,9 +124,10 @@ def test_listing_has_the_state_of_a_unique_index(fakes, connect, background):
     fakes.add("eu-1")
     call = background(connect().list_indexes)
     state = {"checking": True, "waiting_for": ("us-1",), "checked_rows": 7, "duplicates": 2}
-    fakes.next().reply(indexes=[{"spec": {"unique": True}, **state}])
+    fakes.next().reply(indexes=[{"spec": {"unique": True, "require_types": True}, **state}])
     [index] = call.result()
     assert index.unique and {it: getattr(index, it) for it in state} == state
+    assert index.require_types and not index.require_json
 
 
 def test_create_is_repeated_elsewhere_after_a_broken_connection(fakes, connect, background):
@@ -155,20 +156,31 @@ def test_verify_adds_up_the_pages_of_each_node(fakes, connect, background):
     assert totals == [("eu-1", 3, 1, 3, 1, None), ("us-1", 0, 0, 0, 0, "UNREACHABLE")]
 
 
-def test_verify_adds_up_duplicates_and_invalid_json(fakes, connect, background):
+@pytest.mark.parametrize(("cause", "other"), [("invalid_json", "wrong_type"), ("wrong_type", "invalid_json")])
+def test_verify_adds_up_duplicates_and_omitted_rows(fakes, connect, background, cause, other):
     fakes.add("eu-1")
     call = background(connect().verify_index, "k", "i")
     for key, token in ((b"a", b"1"), (b"b", b"")):
-        page = {"duplicates": 1, "invalid_json": 2, "invalid_json_keys": [key], "invalid_json_sorts": [b"s"]}
+        page = {"duplicates": 1, cause: 7, f"{cause}_keys": [key] * 6, f"{cause}_sorts": [b"s"] * 6}
         fakes.next().reply(verification=page, next_page_token=token)
     [node] = call.result()
-    assert (node.duplicates, node.invalid_json, node.invalid_json_rows) == (2, 4, ((b"a", b"s"), (b"b", b"s")))
+    assert (node.duplicates, getattr(node, cause), getattr(node, other)) == (2, 14, 0)
+    assert getattr(node, f"{cause}_rows") == ((b"a", b"s"),) * 6 + ((b"b", b"s"),) * 4
+    assert getattr(node, f"{other}_rows") == ()
 
 
-def test_create_fails_if_the_node_ignores_require_json(fakes, connect, background):
+@pytest.mark.parametrize(("option", "other"), [("require_json", "require_types"), ("require_types", "require_json")])
+def test_create_fails_if_the_node_ignores_a_requirement(fakes, connect, background, option, other):
     fakes.add("eu-1")
-    call = background(connect().create_index, "k", "i", match=[STATUS], unique=True, require_json=True)
-    request = fakes.next()
-    assert request.body.create.require_json
-    request.reply(changed=True, indexes=[{"spec": {"unique": True}}])
-    assert call.exception().reason == "NOT_SERVED"
+    client = connect()
+
+    def create(created):
+        call = background(client.create_index, "k", "i", match=[STATUS], unique=True, **{option: True})
+        request = fakes.next()
+        assert getattr(request.body.create, option) and not getattr(request.body.create, other)
+        request.reply(changed=True, indexes=[{"spec": {"unique": True, created: True}}])
+        return call
+
+    assert create(option).result() is True
+    error = create(other).exception()
+    assert error.reason == "NOT_SERVED" and f"`{option}`" in error.message

@@ -110,7 +110,7 @@ const ARGUMENTS = new Map([
 
 /** The request fields that a node's advice mentions. */
 const ADVISED =
-  /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag|start_after|map_field|order_unencrypted|require_json|keep_ttl)$/;
+  /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag|start_after|map_field|order_unencrypted|require_(json|types)|keep_ttl)$/;
 
 /** Replaces the request fields that a node names with the arguments from which they came. */
 function respell({ description, field = "" }: HansaError, { call, keyspace }: Origin): string {

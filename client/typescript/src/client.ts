@@ -257,8 +257,8 @@ export class Client extends Operations {
 
   /**
    * Compares an index's entries with the rows, and returns the result of each node. Every node reads all rows under the
-   * index's key prefix. One node also searches for invalid JSON and duplicates. If a ready unique index has duplicates, its
-   * check starts again. The deadline applies to each request.
+   * index's key prefix. One node also searches for invalid JSON, fields of a wrong type and duplicates. If a ready unique index
+   * has duplicates, its check starts again. The deadline applies to each request.
    */
   @asyncCall
   async verifyIndex(keyspace: string, name: string, options: CallOptions = {}): Promise<indexes.IndexVerification[]> {
@@ -288,7 +288,7 @@ export class Client extends Operations {
   async #changeIndex(keyspace: string, name: string, action: IndexAction, options: CallOptions): Promise<boolean> {
     const value = { keyspace, name: indexes.text(name, "name"), action };
     const { reply } = await execute(this.#router, { case: "indexes", value }, changePlan(options));
-    if (action?.case === "create" && action.value.requireJson) indexes.checkJsonRequired(reply);
+    if (action?.case === "create") indexes.checkRequirements(action.value, reply);
     return reply.changed;
   }
 }

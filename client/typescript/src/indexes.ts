@@ -9,7 +9,7 @@ import { exactOptions } from "./options.js";
 import type { Bytes, IndexQueryOptions, IndexValue, IndexValues, RangeOptions, StartAfter } from "./types.js";
 import * as wire from "./wire.js";
 
-/** The most keys of invalid rows in the result of one node. */
+/** The most keys of omitted rows in the result of one node, for each cause. */
 const SAMPLES_MAX = 10;
 
 /** One field of an index. A row is indexed only if it has all fields, with the right types. */
@@ -39,6 +39,12 @@ export interface IndexSpec {
    * needs `unique`. To add it to an existing index, create the index again.
    */
   requireJson?: boolean;
+  /**
+   * Makes a write fail with `INVALID` if a field of the index has another type or exceeds its size limit, such as a JSON number
+   * in a string field. Otherwise such a row is not checked for uniqueness. A field may still be absent or `null`. It needs
+   * `unique`. To add it to an existing index, create the index again.
+   */
+  requireTypes?: boolean;
   /** With encryption at rest, confirms that `order` fields from values, and hashes of unique values, are stored unencrypted. */
   orderUnencrypted?: boolean;
 }
@@ -54,6 +60,8 @@ export interface IndexInfo {
     mapField: string | undefined;
     unique: boolean;
     requireJson: boolean;
+    /** `listIndexes` always sets this field. */
+    requireTypes?: boolean;
     orderUnencrypted: boolean;
   };
   /**
@@ -104,6 +112,13 @@ export interface IndexVerification {
   invalidJson: number;
   /** Up to 10 of those rows that the user may read. */
   invalidJsonRows: { key: Buffer; sort: Buffer }[];
+  /**
+   * The rows that the index omits because a field has a wrong type or exceeds its size limit. Add up the nodes. `verifyIndex`
+   * always sets this field and `wrongTypeRows`.
+   */
+  wrongType?: number;
+  /** Up to 10 of those rows that the user may read. */
+  wrongTypeRows?: { key: Buffer; sort: Buffer }[];
   /** The reason why the node was not checked completely, such as `UNREACHABLE` or `INDEX_BUILDING`. */
   error: string | undefined;
 }
@@ -162,7 +177,7 @@ export function startAfter(given: StartAfter | null | undefined) {
 /** @internal */
 export function spec(given: IndexSpec) {
   const checked = exactOptions("the index's spec", [given]);
-  const { match = [], order = [], keyPrefix, mapField, unique, requireJson, orderUnencrypted } = checked;
+  const { match = [], order = [], keyPrefix, mapField, unique, requireJson, requireTypes, orderUnencrypted } = checked;
   const fields = (list: readonly IndexField[], name: string) =>
     Array.from(wire.list(list, name), (it) => {
       const { source, type } = exactOptions("an index field", [it]);
@@ -175,16 +190,19 @@ export function spec(given: IndexSpec) {
     mapField: mapField === undefined ? undefined : text(mapField, "mapField"),
     unique: wire.flag(unique, "unique"),
     requireJson: wire.flag(requireJson, "requireJson"),
+    requireTypes: wire.flag(requireTypes, "requireTypes"),
     orderUnencrypted: wire.flag(orderUnencrypted, "orderUnencrypted"),
   };
 }
 
 /** @internal Rejects the reply of an older node, which creates the index without the option that it does not know. */
-export function checkJsonRequired(reply: pb.IndexesReply): void {
-  if (reply.indexes.every((it) => it.spec?.requireJson)) return;
-  const description =
-    "the index exists, but this node does not support `requireJson`: upgrade all nodes, and create the index again";
-  throw new HansaError({ kind: "invalid", applied: "maybe", reason: "NOT_SERVED", description });
+export function checkRequirements(sent: Pick<IndexSpec, "requireJson" | "requireTypes">, reply: pb.IndexesReply): void {
+  for (const option of ["requireJson", "requireTypes"] as const) {
+    if (!sent[option] || reply.indexes.every((it) => it.spec?.[option])) continue;
+    const problem = `the index exists, but this node does not support \`${option}\``;
+    const description = `${problem}: upgrade all nodes, and create the index again`;
+    throw new HansaError({ kind: "invalid", applied: "maybe", reason: "NOT_SERVED", description });
+  }
 }
 
 /** @internal */
@@ -202,6 +220,7 @@ export function info(index: pb.IndexInfo): IndexInfo {
       mapField: spec.mapField,
       unique: spec.unique,
       requireJson: spec.requireJson,
+      requireTypes: spec.requireTypes,
       orderUnencrypted: spec.orderUnencrypted,
     },
     ready,
@@ -222,12 +241,15 @@ export function info(index: pb.IndexInfo): IndexInfo {
 
 /** @internal Adds one page of a node's verification to its earlier pages. */
 export function addPage(total: IndexVerification | undefined, page: pb.IndexVerification): IndexVerification {
-  const sum = (name: "rows" | "missing" | "entries" | "stale" | "duplicates" | "invalidJson") =>
+  const sum = (name: "rows" | "missing" | "entries" | "stale" | "duplicates" | "invalidJson" | "wrongType") =>
     (total?.[name] ?? 0) + Number(page[name]);
-  const samples = page.invalidJsonKeys.map((key, at) => ({
-    key: wire.buffer(key),
-    sort: wire.buffer(page.invalidJsonSorts[at] ?? wire.EMPTY),
-  }));
+  const samples = (cause: "invalidJson" | "wrongType") => {
+    const found = page[`${cause}Keys`].map((key, at) => ({
+      key: wire.buffer(key),
+      sort: wire.buffer(page[`${cause}Sorts`][at] ?? wire.EMPTY),
+    }));
+    return [...(total?.[`${cause}Rows`] ?? []), ...found].slice(0, SAMPLES_MAX);
+  };
   return {
     node: page.node,
     region: page.region,
@@ -237,7 +259,9 @@ export function addPage(total: IndexVerification | undefined, page: pb.IndexVeri
     stale: sum("stale"),
     duplicates: sum("duplicates"),
     invalidJson: sum("invalidJson"),
-    invalidJsonRows: [...(total?.invalidJsonRows ?? []), ...samples].slice(0, SAMPLES_MAX),
+    invalidJsonRows: samples("invalidJson"),
+    wrongType: sum("wrongType"),
+    wrongTypeRows: samples("wrongType"),
     error: total?.error ?? (page.error || undefined),
   };
 }

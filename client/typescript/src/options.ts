@@ -425,7 +425,16 @@ const EXACT = {
   "a write in a transaction": [...ROW, ...TTL],
   "`commit`": [...CALL, "level", "repeat"],
   "`transaction`": [...CALL, "level"],
-  "the index's spec": ["match", "order", "keyPrefix", "mapField", "unique", "requireJson", "orderUnencrypted"],
+  "the index's spec": [
+    "match",
+    "order",
+    "keyPrefix",
+    "mapField",
+    "unique",
+    "requireJson",
+    "requireTypes",
+    "orderUnencrypted",
+  ],
   "an index field": ["source", "type"],
   "`startAfter`": ["key", "sort", "order"],
 };

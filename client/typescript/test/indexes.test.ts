@@ -135,16 +135,19 @@ test("NOT_UNIQUE is final and resolves an unknown outcome", TIMEOUT, async (t) =
 
 test("a listing has the state of a unique index", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
-  const sent = { spec: { unique: true }, checking: true, waitingFor: ["west-1"], checkedRows: 7n, duplicates: 2n };
+  const spec = { unique: true, requireTypes: true };
+  const sent = { spec, checking: true, waitingFor: ["west-1"], checkedRows: 7n, duplicates: 2n };
   node.handle = (it) => it.succeed({ indexes: [sent] });
   const states = (await client.listIndexes()).map((it) => [
     it.spec.unique,
+    it.spec.requireJson,
+    it.spec.requireTypes,
     it.checking,
     it.waitingFor,
     it.checkedRows,
     it.duplicates,
   ]);
-  assert.deepEqual(states, [[true, true, ["west-1"], 7, 2]]);
+  assert.deepEqual(states, [[true, false, true, true, ["west-1"], 7, 2]]);
 });
 
 test("a creation is repeated elsewhere after a broken connection", TIMEOUT, async (t) => {
@@ -163,29 +166,41 @@ test("a creation is repeated elsewhere after a broken connection", TIMEOUT, asyn
   assert.ok(requests.every((it) => !it.requestId && !it.body.value.options?.level));
 });
 
-test("a creation fails if the node ignores requireJson", TIMEOUT, async (t) => {
+test("a creation fails if the node ignores a requirement", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
-  const spec = { match: [STATUS], unique: true, requireJson: true };
-  node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, requireJson: true } }] });
-  assert.equal(await client.createIndex("k", "i", spec), true);
-  node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true } }] });
-  await failure(client.createIndex("k", "i", spec), { reason: "NOT_SERVED" });
+  for (const [option, other] of [
+    ["requireJson", "requireTypes"],
+    ["requireTypes", "requireJson"],
+  ] as const) {
+    const spec = { match: [STATUS], unique: true, [option]: true };
+    node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, [option]: true } }] });
+    assert.equal(await client.createIndex("k", "i", spec), true);
+    node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, [other]: true } }] });
+    const error = await failure(client.createIndex("k", "i", spec), { reason: "NOT_SERVED" });
+    assert.match(error.message, new RegExp(option));
+  }
 });
 
 test("a verification adds up the pages of each node", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
   const [key, sort] = [Buffer.from("ada"), Buffer.from("7")];
-  const found = { duplicates: 4, invalidJson: 2, invalidJsonRows: [{ key, sort }] };
-  const nothing = { duplicates: 0, invalidJson: 0, invalidJsonRows: [] };
+  const bob = { key: Buffer.from("bob"), sort: Buffer.from("8") };
+  const wrong = { wrongType: 7n, wrongTypeKeys: Array(6).fill(bob.key), wrongTypeSorts: Array(6).fill(bob.sort) };
+  const invalid = { invalidJson: 2n, invalidJsonKeys: [key], invalidJsonSorts: [sort] };
+  const found = {
+    duplicates: 4,
+    invalidJson: 2,
+    invalidJsonRows: [{ key, sort }],
+    wrongType: 14,
+    wrongTypeRows: Array(10).fill(bob),
+  };
+  const nothing = { duplicates: 0, invalidJson: 0, invalidJsonRows: [], wrongType: 0, wrongTypeRows: [] };
   const page = (verification: object, token: string) => (it: Request) =>
     it.succeed({ verification, nextPageToken: Buffer.from(token) });
   const requests = script(
     [node],
-    page(
-      { node: "east-1", rows: 2n, missing: 1n, invalidJson: 2n, invalidJsonKeys: [key], invalidJsonSorts: [sort] },
-      "1",
-    ),
-    page({ node: "east-1", rows: 1n, entries: 3n, stale: 1n, duplicates: 4n }, "2"),
+    page({ node: "east-1", rows: 2n, missing: 1n, ...invalid, ...wrong }, "1"),
+    page({ node: "east-1", rows: 1n, entries: 3n, stale: 1n, duplicates: 4n, ...wrong }, "2"),
     page({ node: "west-1", error: "UNREACHABLE" }, ""),
   );
   assert.deepEqual(await client.verifyIndex("k", "i"), [

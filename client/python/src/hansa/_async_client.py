@@ -355,6 +355,7 @@ class AsyncClient(AsyncOperations):
         map_field: str | None = None,
         unique: bool = False,
         require_json: bool = False,
+        require_types: bool = False,
         order_unencrypted: bool = False,
         timeout: Duration | None = None,
     ) -> bool:
@@ -374,6 +375,10 @@ class AsyncClient(AsyncOperations):
             require_json: Makes a write raise InvalidError if its value is not valid JSON, such as the `NaN` that
                 `json.dumps` writes. Otherwise such a row is not checked for uniqueness. It needs `unique`. To add it
                 to an existing index, create the index again.
+            require_types: Makes a write raise InvalidError if a field of the index has another type or exceeds its
+                size limit, such as a JSON number in a string field. Otherwise such a row is not checked for
+                uniqueness. A field may still be absent or `null`. It needs `unique`. To add it to an existing index,
+                create the index again.
             order_unencrypted: With encryption at rest, confirms that `order` fields from values, and hashes of unique
                 values, are stored unencrypted.
         """
@@ -384,6 +389,7 @@ class AsyncClient(AsyncOperations):
             map_field=map_field,
             unique=unique,
             require_json=require_json,
+            require_types=require_types,
             order_unencrypted=order_unencrypted,
         )
         return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, create=spec), timeout)
@@ -401,8 +407,9 @@ class AsyncClient(AsyncOperations):
     ) -> list[IndexVerification]:
         """Compares an index's entries with the rows, and returns the result of each node.
 
-        Every node reads all rows under the index's key prefix. One node also searches for invalid JSON and duplicates.
-        If a ready unique index has duplicates, its check starts again. The timeout applies to each request.
+        Every node reads all rows under the index's key prefix. One node also searches for invalid JSON, fields of a
+        wrong type and duplicates. If a ready unique index has duplicates, its check starts again. The timeout applies
+        to each request.
         """
         body = pb.IndexesRequest(keyspace=keyspace, name=name, verify=True)
         nodes: dict[str, IndexVerification] = {}

@@ -172,9 +172,10 @@ class Core:
         """Returns whether the last attempt changed anything."""
         reply = (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes
         # An older node creates the index without the option that it does not know.
-        if request.create.require_json and not all(it.spec.require_json for it in reply.indexes):
-            problem = "the index exists, but this node does not support `require_json`"
-            raise InvalidError("NOT_SERVED", f"{problem}: upgrade all nodes, and create the index again", "maybe")
+        for option in ("require_json", "require_types"):
+            if getattr(request.create, option) and not all(getattr(it.spec, option) for it in reply.indexes):
+                problem = f"the index exists, but this node does not support `{option}`"
+                raise InvalidError("NOT_SERVED", f"{problem}: upgrade all nodes, and create the index again", "maybe")
         return reply.changed
 
     async def _manage(self, request: pb.PipeRequest, timeout: Duration | None) -> pb.PipeReply:

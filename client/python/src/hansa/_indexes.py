@@ -79,6 +79,7 @@ def info(message: pb.IndexInfo) -> IndexInfo:
         order_unencrypted=spec.order_unencrypted,
         unique=spec.unique,
         require_json=spec.require_json,
+        require_types=spec.require_types,
         ready=message.ready,
         checking=message.checking,
         waiting_for=tuple(message.waiting_for),
@@ -90,9 +91,17 @@ def info(message: pb.IndexInfo) -> IndexInfo:
 
 def add_page(total: IndexVerification | None, page: pb.IndexVerification) -> IndexVerification:
     """Adds one page of a node's verification to its earlier pages."""
-    names = ("rows", "missing", "entries", "stale", "duplicates", "invalid_json")
-    counts = {it: getattr(page, it) + getattr(total, it, 0) for it in names}
-    earlier = total.invalid_json_rows if total else ()
-    rows = (*earlier, *zip(page.invalid_json_keys, page.invalid_json_sorts, strict=False))[:_SAMPLES_MAX]
-    error = (total.error if total else None) or page.error or None
-    return IndexVerification(node=page.node, region=page.region, error=error, invalid_json_rows=rows, **counts)
+
+    def samples(cause: str) -> tuple[tuple[bytes, bytes], ...]:
+        found = zip(getattr(page, f"{cause}_keys"), getattr(page, f"{cause}_sorts"), strict=False)
+        return (*getattr(total, f"{cause}_rows", ()), *found)[:_SAMPLES_MAX]
+
+    names = ("rows", "missing", "entries", "stale", "duplicates", "invalid_json", "wrong_type")
+    return IndexVerification(
+        node=page.node,
+        region=page.region,
+        error=(total.error if total else None) or page.error or None,
+        invalid_json_rows=samples("invalid_json"),
+        wrong_type_rows=samples("wrong_type"),
+        **{it: getattr(page, it) + getattr(total, it, 0) for it in names},
+    )

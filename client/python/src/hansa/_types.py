@@ -477,6 +477,7 @@ class IndexInfo:
     order_unencrypted: bool
     unique: bool
     require_json: bool = False
+    require_types: bool = False
     ready: bool
     """Whether the index is complete on every node that holds the keyspace and has answered.
 
@@ -514,6 +515,10 @@ class IndexVerification:
     invalid_json: int = 0
     """The rows that the index omits because they are not valid JSON. Add up the nodes."""
     invalid_json_rows: tuple[tuple[bytes, bytes], ...] = ()
+    """The partition key and the sort key of up to 10 of those rows that the user may read."""
+    wrong_type: int = 0
+    """The rows that the index omits because a field has a wrong type or exceeds its size limit. Add up the nodes."""
+    wrong_type_rows: tuple[tuple[bytes, bytes], ...] = ()
     """The partition key and the sort key of up to 10 of those rows that the user may read."""
 
 

@@ -25,6 +25,7 @@ function definition(spec) {
   const limits = [
     spec.unique && line("unique"),
     spec.require_json && line("requires JSON"),
+    spec.require_types && line("requires types"),
     spec.key_prefix !== "" && line("key prefix", preview(spec.key_prefix)),
     spec.map_field !== undefined && line("map field", preview(spec.map_field)),
   ];
@@ -115,6 +116,11 @@ const checkAgain = ({ keyspace, name, spec }) =>
   changeIndex({ keyspace, name, create: spec }, "index-told", `Started another check of ${name}.`, `Another check of ${name} has already been started.`);
 
 const COUNTS = ["rows", "missing", "entries", "stale"];
+/** The causes for which an index omits rows: the verification's count, the option that rejects such rows, and a description. */
+const OMISSIONS = [
+  { field: "invalid_json", option: "require_json", cause: "invalid JSON" },
+  { field: "wrong_type", option: "require_types", cause: "a field that has a wrong type or is too long" },
+];
 
 async function verify({ keyspace, name }) {
   const mine = (verifying = {});
@@ -133,7 +139,7 @@ async function verify({ keyspace, name }) {
       token = next;
       if (!page) continue;
       const total = totals.get(page.node);
-      const counts = [...COUNTS, "duplicates", "invalid_json"].map((field) => [field, (total?.[field] ?? 0) + Number(page[field])]);
+      const counts = [...COUNTS, "duplicates", ...OMISSIONS.map((it) => it.field)].map((field) => [field, (total?.[field] ?? 0) + Number(page[field])]);
       totals.set(page.node, { ...page, ...Object.fromEntries(counts), error: page.error || (total?.error ?? "") });
       fill("verified", [...totals.values()].map(line), "");
     } while (token !== "");
@@ -144,13 +150,15 @@ async function verify({ keyspace, name }) {
     return;
   }
   const nodes = [...totals.values()];
+  const omissions = OMISSIONS.filter((it) => sum(nodes, it.field));
+  const omitted = omissions.map((it) => `${count(sum(nodes, it.field), "row")} with ${it.cause}`).join(" and ");
   if (sum(nodes, "missing")) say("verification-note", "Some rows lack their entry. Queries on those nodes omit them.", "bad");
   else if (!index) say("verification-note", "The index no longer exists.", "bad");
   else if (sum(nodes, "duplicates")) say("verification-note", `The rows have ${count(sum(nodes, "duplicates"), "duplicate")}, so this unique index is not ready.`, "bad");
   else if (hasDuplicates(index)) say("verification-note", `The last check of this unique index found ${count(index.duplicates, "duplicate")}.`, "bad");
   else if (index.checking) say("verification-note", "The verification is incomplete, because the index is still checking its rows for duplicates.", "warn");
   else if (nodes.some((it) => it.error)) say("verification-note", "The verification is incomplete, because some nodes were not checked.", "warn");
-  else if (sum(nodes, "invalid_json")) say("verification-note", `The index omits ${count(sum(nodes, "invalid_json"), "row")} with invalid JSON. The command hansa index verify shows keys.`, index.spec.require_json ? "bad" : "warn");
+  else if (omitted) say("verification-note", `The index omits ${omitted}. The command hansa index verify shows keys.`, omissions.some((it) => index.spec[it.option]) ? "bad" : "warn");
   else if (sum(nodes, "stale")) say("verification-note", "Every row has its entry. Some entries belong to no row, and queries skip them.", "warn");
   else say("verification-note", "The entries match the rows on every node.", "good");
 }
@@ -175,6 +183,7 @@ async function create() {
     map_field: byId("map-field").disabled ? undefined : byId("map-field").value,
     unique: byId("index-unique").checked,
     require_json: byId("require-json").checked,
+    require_types: byId("require-types").checked,
     order_unencrypted: byId("order-unencrypted").checked,
   };
   byId("create-index").disabled = true;

@@ -567,7 +567,7 @@ class IndexesRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., name: _Optional[str] = ..., create: _Optional[_Union[IndexSpec, _Mapping]] = ..., drop: bool = ..., verify: bool = ..., page_token: _Optional[bytes] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., json_only: bool = ...) -> None: ...
 
 class IndexSpec(_message.Message):
-    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted", "unique", "require_json")
+    __slots__ = ("match", "order", "key_prefix", "map_field", "order_unencrypted", "unique", "require_json", "require_types")
     MATCH_FIELD_NUMBER: _ClassVar[int]
     ORDER_FIELD_NUMBER: _ClassVar[int]
     KEY_PREFIX_FIELD_NUMBER: _ClassVar[int]
@@ -575,6 +575,7 @@ class IndexSpec(_message.Message):
     ORDER_UNENCRYPTED_FIELD_NUMBER: _ClassVar[int]
     UNIQUE_FIELD_NUMBER: _ClassVar[int]
     REQUIRE_JSON_FIELD_NUMBER: _ClassVar[int]
+    REQUIRE_TYPES_FIELD_NUMBER: _ClassVar[int]
     match: _containers.RepeatedCompositeFieldContainer[IndexField]
     order: _containers.RepeatedCompositeFieldContainer[IndexField]
     key_prefix: bytes
@@ -582,7 +583,8 @@ class IndexSpec(_message.Message):
     order_unencrypted: bool
     unique: bool
     require_json: bool
-    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ..., unique: bool = ..., require_json: bool = ...) -> None: ...
+    require_types: bool
+    def __init__(self, match: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., order: _Optional[_Iterable[_Union[IndexField, _Mapping]]] = ..., key_prefix: _Optional[bytes] = ..., map_field: _Optional[str] = ..., order_unencrypted: bool = ..., unique: bool = ..., require_json: bool = ..., require_types: bool = ...) -> None: ...
 
 class IndexField(_message.Message):
     __slots__ = ("source", "type")
@@ -659,7 +661,7 @@ class IndexNode(_message.Message):
     def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., shards: _Optional[int] = ..., complete_shards: _Optional[int] = ..., backfilled_rows: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class IndexVerification(_message.Message):
-    __slots__ = ("node", "region", "rows", "missing", "entries", "stale", "error", "duplicates", "invalid_json", "invalid_json_keys", "invalid_json_sorts")
+    __slots__ = ("node", "region", "rows", "missing", "entries", "stale", "error", "duplicates", "invalid_json", "invalid_json_keys", "invalid_json_sorts", "wrong_type", "wrong_type_keys", "wrong_type_sorts")
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
@@ -671,6 +673,9 @@ class IndexVerification(_message.Message):
     INVALID_JSON_FIELD_NUMBER: _ClassVar[int]
     INVALID_JSON_KEYS_FIELD_NUMBER: _ClassVar[int]
     INVALID_JSON_SORTS_FIELD_NUMBER: _ClassVar[int]
+    WRONG_TYPE_FIELD_NUMBER: _ClassVar[int]
+    WRONG_TYPE_KEYS_FIELD_NUMBER: _ClassVar[int]
+    WRONG_TYPE_SORTS_FIELD_NUMBER: _ClassVar[int]
     node: str
     region: str
     rows: int
@@ -682,7 +687,10 @@ class IndexVerification(_message.Message):
     invalid_json: int
     invalid_json_keys: _containers.RepeatedScalarFieldContainer[bytes]
     invalid_json_sorts: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., rows: _Optional[int] = ..., missing: _Optional[int] = ..., entries: _Optional[int] = ..., stale: _Optional[int] = ..., error: _Optional[str] = ..., duplicates: _Optional[int] = ..., invalid_json: _Optional[int] = ..., invalid_json_keys: _Optional[_Iterable[bytes]] = ..., invalid_json_sorts: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    wrong_type: int
+    wrong_type_keys: _containers.RepeatedScalarFieldContainer[bytes]
+    wrong_type_sorts: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, node: _Optional[str] = ..., region: _Optional[str] = ..., rows: _Optional[int] = ..., missing: _Optional[int] = ..., entries: _Optional[int] = ..., stale: _Optional[int] = ..., error: _Optional[str] = ..., duplicates: _Optional[int] = ..., invalid_json: _Optional[int] = ..., invalid_json_keys: _Optional[_Iterable[bytes]] = ..., invalid_json_sorts: _Optional[_Iterable[bytes]] = ..., wrong_type: _Optional[int] = ..., wrong_type_keys: _Optional[_Iterable[bytes]] = ..., wrong_type_sorts: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class ScanRow(_message.Message):
     __slots__ = ("key", "sort", "element", "value", "total", "siblings", "etag", "expires_at_ms", "field", "withheld")
@@ -1195,14 +1203,16 @@ class ConsumersReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., consumers: _Optional[_Iterable[_Union[ConsumerStatus, _Mapping]]] = ...) -> None: ...
 
 class ConsumerStatus(_message.Message):
-    __slots__ = ("name", "spec", "slices")
+    __slots__ = ("name", "spec", "slices", "since_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     SLICES_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     spec: ConsumerSpec
     slices: _containers.RepeatedCompositeFieldContainer[ConsumerSlice]
-    def __init__(self, name: _Optional[str] = ..., spec: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., slices: _Optional[_Iterable[_Union[ConsumerSlice, _Mapping]]] = ...) -> None: ...
+    since_ms: int
+    def __init__(self, name: _Optional[str] = ..., spec: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., slices: _Optional[_Iterable[_Union[ConsumerSlice, _Mapping]]] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class ConsumerSlice(_message.Message):
     __slots__ = ("node", "lag_ms", "failing", "dead", "trouble")
