@@ -227,8 +227,8 @@ pub trait Store: View + 'static {
         Ok(false)
     }
 
-    /// The free disk space and the reserve in bytes, if the free space was below the reserve at the last check. Otherwise `None`. Does not
-    /// block.
+    /// The free disk space and the space that [`Store::apply`] must leave, in bytes, if the last check found too little. Otherwise `None`.
+    /// Does not block.
     #[doc(hidden)]
     fn shortage(&self) -> Option<(u64, u64)> {
         None
@@ -273,6 +273,12 @@ pub trait Store: View + 'static {
     /// # Errors
     /// [`StoreError::Full`], or [`StoreError::Io`] if the operating system cannot report the free space.
     fn room_for(&self, bytes: u64) -> Result<(), StoreError>;
+
+    /// Like [`Store::room_for`], for a batch of [`Store::apply_in_reserve`].
+    #[doc(hidden)]
+    fn room_in_reserve(&self, bytes: u64) -> Result<(), StoreError> {
+        self.room_for(bytes)
+    }
 
     /// Returns when everything applied before the call is on stable storage. Blocks for as long as the
     /// disk takes.
@@ -341,7 +347,7 @@ pub trait Store: View + 'static {
     fn stats(&self) -> Stats;
 }
 
-/// The part of the reserve that not even [`Store::apply_in_reserve`] uses, so that the engine can still flush and compact.
+/// The part of the reserve that not even [`Store::apply_in_reserve`] uses, so that the engine can still flush.
 pub(crate) fn untouchable(reserve_bytes: u64) -> u64 {
     reserve_bytes / 2
 }
@@ -417,9 +423,8 @@ impl FromStr for Engine {
 pub struct Options {
     /// Memory for the read cache and the write buffers, in bytes. The smallest write buffers take about 32 MiB in addition.
     pub cache_bytes: u64,
-    /// The free disk space below which writes are rejected, in bytes. Engines need this space for flushes and compactions, and most
-    /// do not survive running out of space during one. [`Store::housekeep`] raises the reserve if the engine's compactions need
-    /// more.
+    /// The free disk space below which writes are rejected, in bytes. Most engines do not survive running out of space. The
+    /// default engine rejects writes earlier, to leave space for its next flushes and compactions above this reserve.
     pub reserve_bytes: u64,
 }
 

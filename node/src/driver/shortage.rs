@@ -1,13 +1,13 @@
-//! Decides what a node still accepts while its free disk space is below the *reserve*, the space that the node tries to keep free.
+//! Decides what a node still accepts while its disk is *full*: it has less free space than the store needs for further data.
 //!
 //! | Free space | Not stored |
 //! | --- | --- |
-//! | Below the reserve | Client writes that can add data, and the backfill of indexes |
-//! | Below three quarters of it | Also messages from peers that bring data, except for deletes |
-//! | Below half of it | Every write (see *Disk failures* in `driver.rs`) |
+//! | Below what the store needs | Client writes that can add data, copies of shards, and the backfill of indexes |
+//! | Below three quarters of it | Also the other messages from peers that bring data, except for deletes |
+//! | Too little for `Store::apply_in_reserve` | Every write (see *Disk failures* in `driver.rs`) |
 //!
-//! The core forwards the client writes to other replicas if it can (`Event::DiskFull`). A node below the reserve keeps voting and can delete
-//! rows. It can purge keyspaces until the free space falls below half of the reserve.
+//! The core forwards the client writes to other replicas if it can (`Event::DiskFull`). Until the last stage, the node keeps voting, and can
+//! delete rows and purge keyspaces.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
@@ -17,12 +17,27 @@ use hansa_consistency::register::StrongValue;
 use hansa_consistency::unstable::{Action, Batch, History, Message, Reason, Refusal};
 use hansa_consistency::value::State;
 
-/// The free disk space and the reserve in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
+/// The free and the needed disk space in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
 pub(super) type Shortage = (u64, u64);
 
-/// Whether a peer's message can add data to the store. It is safe to drop such a message, because the core tolerates lost messages and
-/// fetches the data again later.
-pub(super) fn brings_data(message: &Message) -> bool {
+/// Whether to drop a peer's message. That is safe, because the core tolerates lost messages and fetches the data again later.
+pub(super) fn drops(shortage: Shortage, message: &Message) -> bool {
+    copies_shard(message) || (is_severe(shortage) && brings_data(message))
+}
+
+/// Whether a message is a page of a whole shard, which could use up any amount of space.
+fn copies_shard(message: &Message) -> bool {
+    match message {
+        Message::Relayed(envelope) => copies_shard(&envelope.message),
+        Message::Snapshot(_)
+        | Message::Transfer(Transfer::Page(_))
+        | Message::History(History::Page(..)) => true,
+        _ => false,
+    }
+}
+
+/// Whether any other message can add data to the store.
+fn brings_data(message: &Message) -> bool {
     match message {
         Message::Relayed(envelope) => brings_data(&envelope.message),
         Message::Append(append) => !run_only_deletes(&append.run),
@@ -33,9 +48,6 @@ pub(super) fn brings_data(message: &Message) -> bool {
         Message::Combine { errand, .. } => !batch_only_deletes(errand),
         // A peer that copies from this node, such as a new replica, must still get its replies.
         Message::Repair(repair) => !matches!(repair, Repair::Fetch { .. }),
-        Message::Snapshot(_)
-        | Message::Transfer(Transfer::Page(_))
-        | Message::History(History::Page(..)) => true,
         _ => false,
     }
 }
@@ -63,16 +75,16 @@ fn batch_only_deletes(batch: &Batch) -> bool {
 }
 
 /// Whether free space is so low that the node also drops the peer messages that add data.
-pub(super) fn is_severe((free, reserve): Shortage) -> bool {
-    free < reserve / 4 * 3
+pub(super) fn is_severe((free, needed): Shortage) -> bool {
+    free < needed / 4 * 3
 }
 
 /// Describes the shortage. The text is appended to "the disk is full".
-pub(super) fn figures((free, reserve): Shortage) -> String {
+pub(super) fn figures((free, needed): Shortage) -> String {
     format!(
         " ({} MiB are free, and writes need {} MiB)",
         free >> 20,
-        reserve.div_ceil(1 << 20)
+        needed.div_ceil(1 << 20)
     )
 }
 
@@ -91,7 +103,7 @@ mod tests {
 
     use bytes::Bytes;
     use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-    use hansa_consistency::message::{Append, Fetch, Need, Vote, Votes};
+    use hansa_consistency::message::{Append, Fetch, Need, Snapshot, Vote, Votes};
     use hansa_consistency::record::Change;
     use hansa_consistency::session::Context;
     use hansa_consistency::unstable::Operation;
@@ -196,6 +208,21 @@ mod tests {
     }
 
     #[test]
+    fn the_copy_of_a_shard_stops_before_replication_does() {
+        let page = Message::Snapshot(Snapshot {
+            shard: row().shard(),
+            after: Bytes::new(),
+            rows: Vec::new(),
+            ends: Vec::new(),
+            more: true,
+            retired: Hlc::ZERO,
+        });
+        let entry = append(&[&state(Some("value".into()), None)]);
+        assert!(drops((99, 100), &page));
+        assert!(!drops((99, 100), &entry) && drops((74, 100), &entry));
+    }
+
+    #[test]
     fn shortage_admits_requests_to_copy_from_this_node() {
         let fetch = Fetch {
             shard: row().shard(),
@@ -204,7 +231,7 @@ mod tests {
             votes: Votes::Values,
             after: Bytes::new(),
         };
-        assert!(!brings_data(&Message::Transfer(Transfer::Fetch(fetch))));
+        assert!(!drops((0, 100), &Message::Transfer(Transfer::Fetch(fetch))));
         let rows = vec![row()];
         assert!(!brings_data(&Message::Repair(Repair::Fetch { rows })));
         assert!(brings_data(&Message::Repair(Repair::Rows {

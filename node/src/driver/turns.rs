@@ -42,8 +42,8 @@ use crate::limits::{
     STATUS_INTERVAL,
 };
 use crate::mutant::DiskMutant;
+use crate::store::StoreError;
 use crate::store::overlay::{Overlay, Pending};
-use crate::store::{StoreError, untouchable};
 
 /// The longest time without a step, regardless of the wake-up time that the core requested.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
@@ -305,9 +305,8 @@ impl Turns {
             } => self.on_request(id, *request, reply_to),
             Work::Message { envelope, room } => {
                 self.freed_room += room as usize;
-                let is_dropped = short.is_some_and(shortage::is_severe)
-                    && envelope.from != self.shared.node
-                    && shortage::brings_data(&envelope.message);
+                let is_dropped = envelope.from != self.shared.node
+                    && short.is_some_and(|it| shortage::drops(it, &envelope.message));
                 if !is_dropped {
                     self.step_unless_failed(Event::Received(envelope));
                 }
@@ -897,14 +896,8 @@ impl Turns {
     /// life immediately.
     fn probe(&self) -> Result<(), StoreError> {
         let store = &self.shared.store;
-        match store.room_for(GROUP_BYTES_MAX as u64) {
-            // Resume even below the reserve if half of the reserve plus one full group is free, because the node can then delete data.
-            Err(StoreError::Full { .. })
-                if store.shortage().is_some_and(|(free, reserve)| {
-                    free >= untouchable(reserve) + GROUP_BYTES_MAX as u64
-                }) => {}
-            room => room?,
-        }
+        // Resume even on a full disk, because the node can then delete data.
+        store.room_in_reserve(GROUP_BYTES_MAX as u64)?;
         store.apply_in_reserve(&[Write {
             family: Family::Meta,
             key: Bytes::from_static(PROBE_KEY),

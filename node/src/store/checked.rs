@@ -14,7 +14,7 @@ use hansa_consistency::port::{Family, Write};
 
 use super::directory::Directory;
 use super::keyring::Keyring;
-use super::raw::{RawBatch, RawStore, RawView};
+use super::raw::{RawBatch, RawStore, RawView, Thresholds};
 use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
     copy, record, untouchable,
@@ -22,14 +22,11 @@ use super::{
 use crate::format::FORMAT;
 use crate::mutant::{DiskMutant, DiskRules};
 
-/// The disk space that must stay free.
+/// The threshold that applies to a batch.
 #[derive(Clone, Copy)]
 enum Kept {
-    Reserve,
-    HalfReserve,
-    /// Half of the configured reserve, which is the space that the engine needs for flushes. This limit applies to compactions. They may
-    /// use the rest of the reserve, because it is kept free for them.
-    Minimum,
+    ForData,
+    ForDeletes,
 }
 
 /// A [`Store`] over a raw engine.
@@ -48,9 +45,9 @@ pub(super) struct Checked<R> {
     format: AtomicU8,
     /// The bytes of keys and values applied.
     written_bytes: AtomicU64,
-    /// The free disk space and the reserve at the last check.
+    /// The free disk space and the threshold for data at the last check.
     free_bytes: AtomicU64,
-    reserve_bytes: AtomicU64,
+    needed_bytes: AtomicU64,
     rules: DiskRules,
 }
 
@@ -72,7 +69,7 @@ impl<R: RawStore> Checked<R> {
             format: AtomicU8::new(FORMAT),
             written_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
-            reserve_bytes: AtomicU64::new(0),
+            needed_bytes: AtomicU64::new(0),
             rules: DiskRules::of_process(),
         }
     }
@@ -133,14 +130,16 @@ impl<R: RawStore> Checked<R> {
         let free = directory
             .free_bytes()
             .map_err(StoreError::io("checking free disk space"))?;
-        let reserve = self.options.reserve_bytes.max(self.raw.compaction_bytes());
+        let Thresholds { data, deletes } = self.raw.thresholds().unwrap_or(Thresholds {
+            data: self.options.reserve_bytes,
+            deletes: untouchable(self.options.reserve_bytes),
+        });
         self.free_bytes.store(free, Ordering::Relaxed);
-        self.reserve_bytes.store(reserve, Ordering::Release);
+        self.needed_bytes.store(data, Ordering::Release);
         let needed = bytes
             + match kept {
-                Kept::Reserve => reserve,
-                Kept::HalfReserve => untouchable(reserve),
-                Kept::Minimum => untouchable(self.options.reserve_bytes),
+                Kept::ForData => data,
+                Kept::ForDeletes => deletes,
             };
         if free < needed {
             return Err(StoreError::Full { free, needed });
@@ -289,11 +288,11 @@ impl<R: RawStore> Store for Checked<R> {
     }
 
     fn apply(&self, batch: &[Write]) -> Result<(), StoreError> {
-        self.write(batch, Kept::Reserve)
+        self.write(batch, Kept::ForData)
     }
 
     fn apply_in_reserve(&self, batch: &[Write]) -> Result<(), StoreError> {
-        self.write(batch, Kept::HalfReserve)
+        self.write(batch, Kept::ForDeletes)
     }
 
     fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
@@ -314,9 +313,9 @@ impl<R: RawStore> Store for Checked<R> {
     }
 
     fn shortage(&self) -> Option<(u64, u64)> {
-        let reserve = self.reserve_bytes.load(Ordering::Acquire);
+        let needed = self.needed_bytes.load(Ordering::Acquire);
         let free = self.free_bytes.load(Ordering::Relaxed);
-        (free < reserve).then_some((free, reserve))
+        (free < needed).then_some((free, needed))
     }
 
     fn garbage_bytes(&self) -> u64 {
@@ -341,7 +340,11 @@ impl<R: RawStore> Store for Checked<R> {
     }
 
     fn room_for(&self, bytes: u64) -> Result<(), StoreError> {
-        self.check_room(bytes, Kept::Reserve)
+        self.check_room(bytes, Kept::ForData)
+    }
+
+    fn room_in_reserve(&self, bytes: u64) -> Result<(), StoreError> {
+        self.check_room(bytes, Kept::ForDeletes)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -379,8 +382,7 @@ impl<R: RawStore> Store for Checked<R> {
 
     fn reclaim(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
         self.refuse_if_poisoned()?;
-        self.raw
-            .reclaim(&|bytes| self.check_room(bytes, Kept::Minimum), proceed)
+        self.raw.reclaim(proceed)
     }
 
     fn housekeep(&self) -> Result<(), StoreError> {

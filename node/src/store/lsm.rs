@@ -27,7 +27,7 @@
 //! 3. `lsm/journal.rs` and `lsm/recovery.rs`: writing and replaying the journal.
 //! 4. `lsm/buffer.rs`, `lsm/sources.rs` and `lsm/read_ahead.rs`: the write buffers, and reading them together with the tables.
 //! 5. `lsm/read.rs`, `lsm/gaps.rs` and `lsm/frozen.rs`: snapshots, reads, and the views for long reads.
-//! 6. `lsm/workers.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
+//! 6. `lsm/workers.rs`, `lsm/compaction.rs`, `lsm/space.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
 //! 7. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
 //! 8. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
 //! 9. `lsm/migration.rs`: converting a store from and to the layout of version 0.2.0.
@@ -35,6 +35,7 @@
 mod batch;
 mod buffer;
 mod checkpoint;
+mod compaction;
 pub(super) mod damage;
 mod expiry;
 mod filter;
@@ -51,6 +52,7 @@ mod recovery;
 pub(super) mod salvage;
 mod segment;
 mod sources;
+mod space;
 mod table;
 mod tuning;
 mod workers;
@@ -80,11 +82,12 @@ use self::garbage::{Measured, Samples};
 use self::journal::Journal;
 use self::read::{LsmView, Snapshots};
 use self::sources::Contents;
+use self::space::Space;
 use self::tuning::Tuning;
 use self::workers::Work;
 use super::directory::record_failure;
 use super::keyring::Keyring;
-use super::raw::{RawBatch, RawStore, RawView, Room, Visit, guarded};
+use super::raw::{RawBatch, RawStore, RawView, Thresholds, Visit, guarded};
 use super::{Engine, Options, StoreError};
 use crate::lock::lock;
 
@@ -104,12 +107,14 @@ struct Db {
     files: Arc<DescriptorTable>,
     keys: Option<Arc<Keyring>>,
     tuning: Tuning,
-    reserve_bytes: u64,
+    space: Arc<Space>,
     /// The stored format that the node writes, or 0 until the node has set it.
     format: AtomicU8,
     /// Numbers the batches, and the versions of the trees.
     seqno: SequenceNumberCounter,
     expiry: Mutex<Expiry>,
+    /// For each tree, held while tables are compacted or dropped.
+    compacting: [Mutex<()>; FAMILIES],
     journal: Mutex<Journal>,
     /// The contents of the checkpoint file. The lock is held while the file is written.
     checkpoint: Mutex<Checkpoint>,
@@ -137,8 +142,6 @@ struct Db {
     samples: Mutex<Samples>,
     measured: Mutex<Measured>,
     garbage_bytes: AtomicU64,
-    /// The free disk space that the next compactions may need, as of the last call of `housekeep`.
-    compaction_bytes: AtomicU64,
 }
 
 impl Db {
@@ -239,6 +242,7 @@ impl LsmStore {
             store
                 .db
                 .critical(|| workers::start(&store.db, &mut store.threads))?;
+            store.db.measure_needs();
             store.db.drain_replaced()?;
             Ok(store)
         })
@@ -431,14 +435,10 @@ impl RawStore for LsmStore {
         self.db.watched(|| self.db.rewrite())
     }
 
-    fn reclaim(
-        &self,
-        room: &Room<'_>,
-        proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<bool, StoreError> {
+    fn reclaim(&self, proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
         self.db.watched(|| {
             self.db
-                .reclaim_space(reclaim::WHOLE_BYTES_MAX, tuning::TABLE_BYTES, room, proceed)
+                .reclaim_space(reclaim::WHOLE_BYTES_MAX, tuning::TABLE_BYTES, proceed)
         })
     }
 
@@ -446,8 +446,8 @@ impl RawStore for LsmStore {
         self.db.watched(|| self.db.keep_house())
     }
 
-    fn compaction_bytes(&self) -> u64 {
-        self.db.compaction_bytes.load(Ordering::Relaxed)
+    fn thresholds(&self) -> Option<Thresholds> {
+        Some(self.db.space.thresholds())
     }
 
     fn erase_deleted(&self) -> Option<Result<(), StoreError>> {

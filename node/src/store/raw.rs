@@ -25,8 +25,14 @@ pub(super) fn taken(record: impl AsRef<[u8]> + Send + 'static) -> Bytes {
 /// Receives each pair of a raw scan.
 pub(super) type Visit<'a> = dyn FnMut(&[u8], Bytes) -> ControlFlow<()> + 'a;
 
-/// Checks that the disk has room for this many more bytes.
-pub(super) type Room<'a> = dyn Fn(u64) -> Result<(), StoreError> + 'a;
+/// The free disk space that a batch must leave, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Thresholds {
+    /// For [`Store::apply`](super::Store::apply).
+    pub(super) data: u64,
+    /// For [`Store::apply_in_reserve`](super::Store::apply_in_reserve).
+    pub(super) deletes: u64,
+}
 
 /// Writes the stored form of a value, which belongs to a family and a key, into an empty buffer.
 pub(super) type EncodeValue<'a> = dyn Fn(Family, &[u8], &[u8], &mut Vec<u8>) + 'a;
@@ -223,11 +229,7 @@ pub(super) trait RawStore: RawView + 'static {
     fn maintain(&self) -> Result<(), StoreError>;
 
     /// As [`Store::reclaim`](super::Store::reclaim).
-    fn reclaim(
-        &self,
-        _room: &Room<'_>,
-        _proceed: &mut dyn FnMut() -> bool,
-    ) -> Result<bool, StoreError> {
+    fn reclaim(&self, _proceed: &mut dyn FnMut() -> bool) -> Result<bool, StoreError> {
         self.maintain().map(|()| true)
     }
 
@@ -236,9 +238,9 @@ pub(super) trait RawStore: RawView + 'static {
         Ok(())
     }
 
-    /// The free disk space that the engine's own compactions may need, in bytes. Called for every batch.
-    fn compaction_bytes(&self) -> u64 {
-        0
+    /// The thresholds, if the engine needs more free space than the configured reserve. Called for every batch.
+    fn thresholds(&self) -> Option<Thresholds> {
+        None
     }
 
     /// As [`Store::erase_deleted`](super::Store::erase_deleted); `None` if the engine cannot do this.

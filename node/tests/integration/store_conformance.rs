@@ -139,6 +139,24 @@ fn fjall_frees_the_space_of_dropped_log_entries() {
 }
 
 #[test]
+fn fjall_keeps_the_reserve_free_while_a_writer_outruns_compaction() {
+    let case = concat!(
+        module_path!(),
+        "::fjall_keeps_the_reserve_free_while_a_writer_outruns_compaction"
+    );
+    mounts::with_private_mounts(case, full::with_fast_writer);
+}
+
+#[test]
+fn fjall_cancels_a_compaction_at_the_reserve_and_removes_its_output() {
+    let case = concat!(
+        module_path!(),
+        "::fjall_cancels_a_compaction_at_the_reserve_and_removes_its_output"
+    );
+    mounts::with_private_mounts(case, full::with_growing_compaction);
+}
+
+#[test]
 fn the_memory_engine_rejects_checkpoints() {
     cases::memory_has_no_checkpoint();
 }

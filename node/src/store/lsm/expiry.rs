@@ -19,10 +19,8 @@ use super::checkpoint::{Checkpoint, Sealed};
 use super::segment::{self, SegmentId, Span, Summary};
 use super::workers::HALT_RUNS;
 use super::{Db, read_failure};
-use crate::disk::DiskSpace;
 use crate::lock::lock;
-use crate::store::raw::Room;
-use crate::store::{KEY_BYTES_MAX, StoreError, untouchable};
+use crate::store::{KEY_BYTES_MAX, StoreError};
 
 /// The retained segments may waste their live bytes divided by this number, or the size of two segments if that is more.
 const WASTE_DIVISOR: u64 = 4;
@@ -244,6 +242,10 @@ impl Db {
                 && is_wanted(number, sealed)?
             {
                 self.wait_for_workers(RUNS_MAX)?;
+                if self.tree(Family::Log).l0_run_count() >= RUNS_MAX {
+                    // The compaction was postponed. Its error must end the draining, which adds a run for each segment.
+                    self.compact(Family::Log, self.tuning.strategy(Family::Log))?;
+                }
                 self.move_entries(&mut expiry, number, sealed)?;
                 self.delete_segments(&mut expiry, &[number])?;
             }
@@ -265,7 +267,6 @@ impl Db {
     /// Drains the segments whose entries would take much less space in compressed tables.
     pub(super) fn drain_wasteful(
         &self,
-        room: &Room<'_>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
         self.drain_segments(proceed, |segment, sealed| {
@@ -277,10 +278,9 @@ impl Db {
                 len: len as u32,
             })?;
             let compressed = live_bytes * len.min(lz4_flex::compress(&sample).len() as u64) / len;
-            Ok(
-                is_wasteful(sealed.len, compressed)
-                    && (live_bytes == 0 || room(live_bytes).is_ok()),
-            )
+            Ok(is_wasteful(sealed.len, compressed)
+                && (live_bytes == 0
+                    || self.space.check(self.space.for_freeing(live_bytes)).is_ok()))
         })
     }
 
@@ -358,9 +358,8 @@ impl Db {
         let mut waste = segments.iter().map(|it| it.1.len).sum::<u64>() - live;
         let allowed = (live / WASTE_DIVISOR).max(2 * self.tuning.buffer_bytes);
         let has_room = |bytes: u64| {
-            let needed = bytes + self.tuning.buffer_bytes + untouchable(self.reserve_bytes);
-            self.tree(Family::Log).l0_run_count() < RUNS_MAX
-                && DiskSpace::of(&self.path).is_ok_and(|it| it.free_bytes >= needed)
+            let claim = self.space.for_freeing(bytes + self.tuning.buffer_bytes);
+            self.tree(Family::Log).l0_run_count() < RUNS_MAX && self.space.check(claim).is_ok()
         };
         let mut moved = 0;
         segments.sort_by_key(|(_, it)| it.live_bytes * 1000 / it.len);

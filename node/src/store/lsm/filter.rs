@@ -4,7 +4,7 @@
 //! A tree passes every version of a record to the filter, except deletions. A replaced value keeps its position
 //! among the versions (see `compaction::stream` in `lsm-tree`), so the filter never overwrites a concurrent write.
 //!
-//! The filter also ends a long compaction when the store closes.
+//! The filter also ends a compaction when the store closes, or when the disk runs out of space.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,6 +18,7 @@ use lsm_tree::compaction::filter::{CompactionFilter, Context, Factory, ItemAcces
 use super::FAMILIES;
 use super::batch::Pointer;
 use super::checkpoint::Checkpoint;
+use super::space::{CHECK_EVERY_BYTES, Space};
 use crate::lock::lock;
 use crate::store::forgotten::Forgotten;
 use crate::store::keyring::Keyring;
@@ -71,6 +72,9 @@ pub(super) struct Filter {
     family: Family,
     droppable: Arc<Droppable>,
     segments: Arc<Segments>,
+    space: Arc<Space>,
+    /// The bytes of the records since the last check of the free space.
+    unchecked_bytes: u64,
     keys: Option<Arc<Keyring>>,
     /// The end of the forgotten range that contains the previous key.
     end: Option<Bytes>,
@@ -80,12 +84,15 @@ impl Filter {
     pub(super) fn new(
         family: Family,
         droppable: Arc<Droppable>,
+        space: Arc<Space>,
         keys: Option<Arc<Keyring>>,
     ) -> Filter {
         Filter {
             family,
             segments: droppable.segments(),
             droppable,
+            space,
+            unchecked_bytes: 0,
             keys,
             end: None,
         }
@@ -98,9 +105,11 @@ impl Factory for Filter {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        self.space.set_writing(self.family, true);
         Box::new(Filter::new(
             self.family,
             Arc::clone(&self.droppable),
+            Arc::clone(&self.space),
             self.keys.clone(),
         ))
     }
@@ -114,7 +123,7 @@ impl CompactionFilter for Filter {
             .get()
             .is_some_and(|it| it.elapsed() >= CLOSING_GRACE)
         {
-            // Returning an error cancels the compaction. The input tables stay in use, and the next startup deletes the unfinished output.
+            // Returning an error cancels the compaction. The input tables stay in use.
             tracing::info!(
                 "cancelling a compaction for shutdown; the storage engine logs this as an error, but no data is affected"
             );
@@ -129,6 +138,11 @@ impl CompactionFilter for Filter {
             return Ok(Verdict::Destroy);
         }
         let value = item.value()?;
+        self.unchecked_bytes += (key.len() + value.len()) as u64;
+        if self.unchecked_bytes >= CHECK_EVERY_BYTES {
+            self.unchecked_bytes = 0;
+            self.space.check_running(self.family)?;
+        }
         Ok(match (Pointer::parse(self.family, &value), &self.keys) {
             (Some(pointer), _) if self.segments.has_expired(pointer) => Verdict::Remove,
             (None, Some(keys)) => match record::rewrap(keys, self.family, key, &value) {
@@ -137,5 +151,10 @@ impl CompactionFilter for Filter {
             },
             _ => Verdict::Keep,
         })
+    }
+
+    /// The tree calls this before it changes its manifest.
+    fn finish(self: Box<Self>) {
+        self.space.set_writing(self.family, false);
     }
 }

@@ -15,21 +15,15 @@ use std::time::Duration;
 
 use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
+use lsm_tree::AbstractTree as _;
 use lsm_tree::compaction::Leveled;
-use lsm_tree::{AbstractTree as _, AnyTree};
 
-use super::tuning::TABLE_BYTES;
 use super::{Db, broken, failure, segment};
 use crate::store::StoreError;
 use crate::store::directory::sync_names;
-use crate::store::raw::Room;
 
 /// A family up to this size is compacted as a whole, in bytes. That removes all of its garbage and ends within about a minute.
 pub(super) const WHOLE_BYTES_MAX: u64 = 4 << 30;
-
-/// The most tables that one step of draining merges: up to 50 tables of the lower level, which is the engine's limit
-/// (`compaction/leveled`), plus the overlapping tables of the upper level.
-const STEP_TABLES_MAX: u64 = 64;
 
 /// If many deletions remain after draining, the family is drained again with steps that are this many times larger. Deletions are small, so
 /// one table of deletions can overlap more of the next level than a normal step may merge.
@@ -47,14 +41,15 @@ const MIDDLE_LEVELS: usize = 5;
 /// A ratio of level sizes that no level reaches.
 const UNLIMITED: f32 = 1e9;
 
-/// The pause while a background compaction of a family is running.
-const RECHECK_AFTER: Duration = Duration::from_millis(50);
-
 /// How long an erasure waits for open snapshots, and for frozen views.
 const SNAPSHOTS_WAIT_MAX: Duration = Duration::from_secs(60);
 
-fn is_compacting(tree: &AnyTree) -> bool {
-    matches!(tree, AnyTree::Standard(tree) if tree.is_compacting())
+/// Turns the lack of disk space into `None`.
+fn unless_full<T>(outcome: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match outcome {
+        Err(StoreError::Full { .. }) => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 impl Db {
@@ -90,16 +85,16 @@ impl Db {
         &self,
         whole_bytes_max: u64,
         table_bytes: u64,
-        room: &Room<'_>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
         // A flush that runs out of space makes the store reject all further writes.
-        room(0)?;
-        self.flush()?;
-        if !self.drain_wasteful(room, proceed)? {
+        self.space.check(self.space.for_freeing(0))?;
+        if !self.lacks_space() {
+            self.flush()?;
+        }
+        if !self.drain_wasteful(proceed)? {
             return Ok(false);
         }
-        let step_bytes = STEP_TABLES_MAX * table_bytes;
         let mut largest_first: Vec<_> = Family::ALL.into_iter().zip(&self.trees).collect();
         // Start with the largest family. If the disk has no space to compact it, the call fails at once, so retries do not compact the
         // small families over and over.
@@ -108,20 +103,20 @@ impl Db {
             if !proceed() {
                 return Ok(false);
             }
-            let bytes = tree.disk_space();
-            if bytes <= whole_bytes_max
-                && (room(bytes).is_ok() || self.live_records_fit(family, room)?)
+            if tree.disk_space() <= whole_bytes_max
+                && unless_full(self.reclaim_whole(family))?.is_some()
             {
-                self.compact_whole(family)?;
                 continue;
             }
-            if !self.drain(family, table_bytes, room, proceed)? {
+            if !self.drain(family, table_bytes, proceed)? {
                 return Ok(false);
             }
-            let records = tree.approximate_len() as u64;
+            let (records, larger) = (
+                tree.approximate_len() as u64,
+                DELETIONS_STEP_FACTOR * table_bytes,
+            );
             if tree.tombstone_count() > records / DELETIONS_DIVISOR
-                && room(bytes.min(DELETIONS_STEP_FACTOR * step_bytes)).is_ok()
-                && !self.drain(family, DELETIONS_STEP_FACTOR * table_bytes, room, proceed)?
+                && unless_full(self.drain(family, larger, proceed))? == Some(false)
             {
                 return Ok(false);
             }
@@ -129,8 +124,32 @@ impl Db {
         Ok(true)
     }
 
-    /// Whether the disk has room for the records that a compaction of a family would keep. Reads them all.
-    fn live_records_fit(&self, family: Family, room: &Room<'_>) -> Result<bool, StoreError> {
+    /// Whether a compaction waits for disk space. A flush would then only add a run that cannot be merged.
+    fn lacks_space(&self) -> bool {
+        Family::ALL
+            .into_iter()
+            .any(|it| self.space.is_postponed(it))
+    }
+
+    /// Compacts a family as a whole, if the disk has space for a copy of its tables or of its remaining records.
+    fn reclaim_whole(&self, family: Family) -> Result<(), StoreError> {
+        let bytes = self.tree(family).disk_space();
+        let mut claim = self.space.for_compaction(bytes);
+        if self.space.check(claim).is_err() {
+            let live = self.live_bytes(family)?;
+            if live < bytes {
+                claim = self.space.for_freeing(live);
+            }
+            self.space.check(claim)?;
+        }
+        if self.lacks_space() {
+            self.flush()?;
+        }
+        self.compact_whole_within(family, claim)
+    }
+
+    /// An upper estimate of the size of the records that a compaction of a family would keep. Reads them all.
+    fn live_bytes(&self, family: Family) -> Result<u64, StoreError> {
         let mut bytes = 0;
         let snapshot = self.snapshots.newest();
         for record in self.range(&snapshot, family, &[], None, Order::Ascending) {
@@ -142,17 +161,7 @@ impl Db {
                 bytes += (key.len() + value.len()) as u64 + RECORD_OVERHEAD_BYTES;
             }
         }
-        Ok(room(bytes).is_ok())
-    }
-
-    /// Rewrites every table of a family.
-    pub(super) fn compact_whole(&self, family: Family) -> Result<(), StoreError> {
-        let compacted = self
-            .tree(family)
-            .major_compact(TABLE_BYTES, self.snapshots.oldest_seqno());
-        self.wake_compactors();
-        compacted.map_err(|error| failure("compacting", error))?;
-        self.release().map(drop)
+        Ok(bytes)
     }
 
     /// Merges the upper levels of a family into its last level. Returns `false` if `proceed` ended the work early.
@@ -160,7 +169,6 @@ impl Db {
         &self,
         family: Family,
         table_bytes: u64,
-        room: &Room<'_>,
         proceed: &mut dyn FnMut() -> bool,
     ) -> Result<bool, StoreError> {
         let leveled = Leveled::default().with_table_target_size(table_bytes);
@@ -180,36 +188,15 @@ impl Db {
                 if !proceed() {
                     return Ok(false);
                 }
-                room(
-                    self.tree(family)
-                        .disk_space()
-                        .min(STEP_TABLES_MAX * table_bytes),
-                )?;
-                if !self.step(family, &strategy)? {
+                let has_compacted = self.compact(family, strategy.clone());
+                // This step may have made room for waiting writes.
+                self.wake_compactors();
+                if !has_compacted? {
                     break;
                 }
             }
         }
         Ok(true)
-    }
-
-    /// Runs one compaction that `strategy` picks, and deletes the tables that it replaced. Returns whether more may be left.
-    fn step(&self, family: Family, strategy: &Leveled) -> Result<bool, StoreError> {
-        let tree = self.tree(family);
-        let before = tree.current_version().id();
-        let compacted = self.compact(family, strategy.clone());
-        // This step may have kept a background compaction from starting, or made room for waiting writes.
-        self.wake_compactors();
-        compacted?;
-        // Check for a running compaction before checking the version. A compaction that ends in between has changed the version.
-        let is_busy = is_compacting(tree);
-        if tree.current_version().id() != before {
-            return Ok(true);
-        }
-        if is_busy {
-            std::thread::sleep(RECHECK_AFTER);
-        }
-        Ok(is_busy)
     }
 
     /// The work of [`Store::housekeep`](crate::store::Store::housekeep).
@@ -219,15 +206,6 @@ impl Db {
             // The scrub can check the segment only now that it is retained.
             self.is_suspect.store(true, Ordering::Relaxed);
         }
-        let needed = |family| {
-            self.tree(family)
-                .disk_space()
-                .min(self.tuning.compaction_bytes(family))
-        };
-        self.compaction_bytes.store(
-            needed(Family::Data) + needed(Family::Log),
-            Ordering::Relaxed,
-        );
         while self.drop_forgotten_tables(Family::Log)? {}
         self.release_within(Duration::ZERO)?;
         self.wake_compactors();
@@ -250,10 +228,10 @@ impl Db {
                 (keys.max()[..] < to[..]).then(|| (from.to_vec(), to.to_vec()))
             })
         };
-        // Do not drop tables during a compaction. The drop would wait for the compaction, and would block flushes meanwhile.
-        if find().is_none() || is_compacting(tree) {
+        // Do not wait for a compaction, which can take minutes.
+        let Some(Ok(_turn)) = find().map(|_| self.compacting[family as usize].try_lock()) else {
             return Ok(false);
-        }
+        };
         // A forgotten range can shrink, so check again under the flush lock. The lock keeps records that are written after the
         // check out of the tables.
         let _no_flush = tree.get_flush_lock();

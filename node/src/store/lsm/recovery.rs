@@ -18,6 +18,7 @@ use super::manifest::{Manifest, tree_path};
 use super::read::Snapshots;
 use super::segment::{self, FIRST_FRAME, Frame, SegmentId, Summary};
 use super::sources::Contents;
+use super::space::Space;
 use super::tuning::{self, Tuning};
 use super::workers::{Flush, Work};
 use super::{Db, FAMILIES, broken, failure, read_required, require};
@@ -37,6 +38,7 @@ pub(super) struct Trees {
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
     droppable: Arc<Droppable>,
+    space: Arc<Space>,
 }
 
 impl Trees {
@@ -50,8 +52,14 @@ impl Trees {
         let cache = Arc::new(Cache::with_capacity_bytes(tuning.block_cache_bytes));
         let files = Arc::new(DescriptorTable::new(tuning::open_files()));
         let (seqno, droppable) = (SequenceNumberCounter::new(1), Arc::<Droppable>::default());
+        let space = Arc::new(Space::new(db, options.reserve_bytes, tuning));
         let [meta, data, slot, log, ledger] = Family::ALL.map(|family| {
-            let filter = Filter::new(family, Arc::clone(&droppable), keys.cloned());
+            let filter = Filter::new(
+                family,
+                Arc::clone(&droppable),
+                Arc::clone(&space),
+                keys.cloned(),
+            );
             let config = lsm_tree::Config::new(
                 tree_path(db, family),
                 seqno.clone(),
@@ -75,6 +83,7 @@ impl Trees {
             cache,
             files,
             droppable,
+            space,
         })
     }
 
@@ -228,10 +237,11 @@ impl Db {
             files: trees.files,
             keys: keys.cloned(),
             tuning: trees.tuning,
-            reserve_bytes: options.reserve_bytes,
+            space: trees.space,
             format: 0.into(),
             seqno: trees.seqno,
             expiry: Mutex::default(),
+            compacting: Default::default(),
             journal: Mutex::new(journal),
             checkpoint: Mutex::new(checkpoint),
             buffers: Mutex::new(contents),
@@ -249,7 +259,6 @@ impl Db {
             samples: Mutex::default(),
             measured: Mutex::default(),
             garbage_bytes: 0.into(),
-            compaction_bytes: 0.into(),
         })
     }
 }

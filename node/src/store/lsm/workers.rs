@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
-use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree as _, SeqNo};
 
 use super::buffer::Keys;
@@ -115,12 +114,12 @@ impl Db {
             .map(|()| work.unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Waits until no flush is running, and level 0 of each tree has fewer than this many runs. Fails if the store is closing.
+    /// Waits until no flush is running, and level 0 of each tree has fewer than this many runs or lacks the disk space for
+    /// its compaction. Fails if the store is closing.
     pub(super) fn wait_for_workers(&self, runs: usize) -> Result<(), StoreError> {
         self.wake_compactors();
-        let has_room = |it: &Work| {
-            it.flushes.is_empty() && self.trees.iter().all(|it| it.l0_run_count() < runs)
-        };
+        let is_ready = |it| self.tree(it).l0_run_count() < runs || self.space.is_postponed(it);
+        let has_room = |it: &Work| it.flushes.is_empty() && Family::ALL.into_iter().all(is_ready);
         drop(self.wait_until(|it| self.is_closing() || has_room(it))?);
         match self.is_closing() {
             true => Err(StoreError::io("compacting")(std::io::Error::other(
@@ -282,9 +281,18 @@ impl Db {
             let mut has_worked = false;
             for family in COMPACTORS[number] {
                 has_worked |= *family == Family::Log && self.expire_segments();
-                match self.compact(*family, self.tuning.strategy(*family)) {
+                let compacted = self.compact(*family, self.tuning.strategy(*family));
+                let is_full = matches!(compacted, Err(StoreError::Full { .. }));
+                let was_full = self.space.set_postponed(*family, is_full);
+                match compacted {
                     // The filter has cancelled the compaction.
                     Err(_) if self.is_closing() => return Ok(()),
+                    Err(error) if is_full && !was_full => {
+                        tracing::warn!(%error, "postponing a compaction until the disk has space for it");
+                        self.update_work(|_| ());
+                    }
+                    // Housekeeping wakes this thread again.
+                    Err(_) if is_full => {}
                     compacted => has_worked |= compacted?,
                 }
             }
@@ -292,19 +300,6 @@ impl Db {
                 self.update_work(|it| it.is_due[number] = true);
             }
         }
-    }
-
-    /// Runs the compaction that `strategy` picks, if any. Returns whether the tree has changed.
-    pub(super) fn compact(&self, family: Family, strategy: Leveled) -> Result<bool, StoreError> {
-        let tree = self.tree(family);
-        let before = tree.current_version().id();
-        let compacted = tree.compact(Arc::new(strategy), self.snapshots.oldest_seqno());
-        compacted.map_err(|it| failure("compacting", it))?;
-        let has_changed = tree.current_version().id() != before;
-        if has_changed {
-            self.release()?;
-        }
-        Ok(has_changed)
     }
 
     pub(super) fn release(&self) -> Result<bool, StoreError> {
@@ -315,6 +310,7 @@ impl Db {
     /// of those snapshots were closed in time.
     pub(super) fn release_within(&self, patience: Duration) -> Result<bool, StoreError> {
         Family::ALL.into_iter().for_each(|it| self.list_tables(it));
+        self.measure_needs();
         let (newest, began) = (self.publish(&lock(&self.buffers)), Instant::now());
         // Closing a snapshot signals nothing, which keeps reads cheap.
         while self.snapshots.oldest_seqno() < newest && began.elapsed() < patience {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::{Engine, Options, Store, StoreError};
@@ -129,4 +130,110 @@ pub(crate) fn without_reserve(engine: Engine) {
     there(&*store, refused);
     store.apply(&batch(refused)).unwrap();
     store.sync().unwrap();
+}
+
+const MIB: u64 = 1 << 20;
+
+const RESERVED: Options = Options {
+    reserve_bytes: 64 * MIB,
+    ..OPTIONS
+};
+
+fn free_bytes(disk: &Small) -> u64 {
+    let status = rustix::fs::statvfs(disk.path()).unwrap();
+    status.f_bavail * status.f_frsize
+}
+
+/// Runs `work`, and returns the lowest free space in the meantime.
+fn lowest_free_bytes(disk: &Small, work: impl FnOnce() + Send) -> u64 {
+    std::thread::scope(|scope| {
+        let (work, mut lowest) = (scope.spawn(work), u64::MAX);
+        while !work.is_finished() {
+            lowest = lowest.min(free_bytes(disk));
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        lowest
+    })
+}
+
+/// A key that makes every flush overlap all earlier tables, as the shards of a keyspace do.
+fn spread_key(n: u64) -> String {
+    format!("{:02}/{n:06}", n % 64)
+}
+
+/// The writer never syncs or pauses, so it is faster than compaction. Nothing calls `housekeep` in between.
+pub(crate) fn with_fast_writer() {
+    let disk = Small::new(500);
+    let store = open(Engine::Fjall, &disk.path().join("store"), RESERVED).unwrap();
+    let (value, mut rows) = (noise(1, 200 << 10), 0);
+    let write = |n| store.apply(&[put(Family::Data, spread_key(n), &value)]);
+    let lowest = lowest_free_bytes(&disk, || {
+        // The store may accept more after each compaction.
+        for _ in 0..3 {
+            while write(rows).is_ok() {
+                rows += 1;
+            }
+            let reclaimed = store.reclaim(&mut || true);
+            assert!(
+                matches!(reclaimed, Ok(true) | Err(StoreError::Full { .. })),
+                "{reclaimed:?}"
+            );
+        }
+    });
+    assert!(
+        lowest >= RESERVED.reserve_bytes,
+        "{} MiB were free",
+        lowest / MIB
+    );
+    assert!(rows > 600, "only {rows} rows fit");
+
+    for n in 1..rows {
+        let delete = Write {
+            value: None,
+            ..put(Family::Data, spread_key(n), b"")
+        };
+        store.apply_in_reserve(&[delete]).unwrap();
+    }
+    assert!(store.reclaim(&mut || true).unwrap());
+    write(rows).expect("the deletes have made room");
+    let kept = store.get(Family::Data, spread_key(0).as_bytes()).unwrap();
+    assert_eq!(kept.as_deref(), Some(&value[..]));
+}
+
+/// The engine compresses the last level when it compacts a whole family, but not when it merges level 0 into it.
+pub(crate) fn with_growing_compaction() {
+    let disk = Small::new(500);
+    let store = open(Engine::Fjall, &disk.path().join("store"), RESERVED).unwrap();
+    let value = vec![7; 100 << 10];
+    let write = |n| store.apply_in_reserve(&[put(Family::Data, spread_key(n), &value)]);
+    (0..1500).for_each(|n| write(n).unwrap());
+    store.maintain().unwrap();
+    // The input of the next compaction has about 50 MiB and fits, but its output has about 200 MiB.
+    let extra = disk.path().join("ballast");
+    ballast(&extra, (free_bytes(&disk) / MIB - 240) as usize);
+
+    let lowest = lowest_free_bytes(&disk, || {
+        (1500..2050).for_each(|n| write(n).unwrap());
+        let deadline = Instant::now() + Duration::from_secs(60);
+        // After the compaction has failed, the store reports what it needs, and has the space back that the compaction had taken.
+        while store
+            .shortage()
+            .is_none_or(|(free, needed)| free < 160 * MIB || needed < 240 * MIB)
+        {
+            assert!(Instant::now() < deadline, "{:?}", store.shortage());
+            store.housekeep().unwrap();
+            std::thread::yield_now();
+        }
+    });
+    assert!(
+        (RESERVED.reserve_bytes - MIB..100 * MIB).contains(&lowest),
+        "{} MiB were free",
+        lowest / MIB
+    );
+    assert!(store.reclaim(&mut || true).unwrap());
+    store.apply(&batch(0)).expect("the compressed copy fits");
+    for n in 0..2050 {
+        let stored = store.get(Family::Data, spread_key(n).as_bytes()).unwrap();
+        assert_eq!(stored.as_deref(), Some(&value[..]));
+    }
 }

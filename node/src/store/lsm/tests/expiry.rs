@@ -119,7 +119,7 @@ fn reclaim_drains_only_the_segments_that_compress() {
     let (_dir, store) = filled();
     commit(&store, &[put(Family::Log, key(2, 0), vec![7; 4 << 20])]);
     let expected = contents(&store, Family::Log);
-    assert!(store.reclaim(&|_| Ok(()), &mut || true).unwrap());
+    assert!(store.reclaim(&mut || true).unwrap());
     assert_eq!(segment_files(&store), [1, 2, 3, 5]);
     assert!(store.db.tree(Family::Log).disk_space() < MIB / 2);
     assert!(contents(&store, Family::Log) == expected);

@@ -1,6 +1,8 @@
 //! Tests of the engine's sizes and options (*tuning*), of reclaiming space, and of the periodic cleanup (*housekeeping*). Reclaiming
 //! compacts a small column family as a whole. It *drains* a large family, by merging a few tables at a time into the last level.
 
+use std::time::Duration;
+
 use lsm_tree::compaction::Leveled;
 
 use super::*;
@@ -47,6 +49,18 @@ fn table_files(store: &LsmStore, family: Family) -> Vec<u64> {
     let files = fs::read_dir(folder).unwrap();
     let sizes = files.filter_map(|it| Some(it.ok()?.metadata().ok()?.len()));
     sizes.collect()
+}
+
+/// Opens a store whose reserve is larger than any disk.
+fn open_on_full_disk(dir: &Path) -> LsmStore {
+    drop(open(dir));
+    let options = Options {
+        reserve_bytes: 1 << 60,
+        ..OPTIONS
+    };
+    let store = LsmStore::open(&db_of(dir), options, None).unwrap();
+    store.write_format(CURRENT);
+    store
 }
 
 /// A store whose rows are in small tables of the last level.
@@ -123,12 +137,9 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
             left -= 1;
             left > 0
         };
-        let drained = store.db.reclaim_space(
-            SMALL_FAMILY_BYTES,
-            SMALL_TABLE_BYTES,
-            &|_| Ok(()),
-            &mut proceed,
-        );
+        let drained = store
+            .db
+            .reclaim_space(SMALL_FAMILY_BYTES, SMALL_TABLE_BYTES, &mut proceed);
         drained.unwrap()
     };
     assert!(!drain(10));
@@ -147,46 +158,53 @@ fn reclaim_drains_a_large_family_in_small_steps_and_resumes() {
 }
 
 #[test]
-fn reclaim_writes_no_table_on_a_full_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = store_of_small_tables(dir.path(), Family::Data);
-    let data = store.db.tree(Family::Data);
-    apply(&store, &[put(Family::Data, "unflushed", "value")]);
-    let before = data.disk_space();
-    let full = |needed| Err(StoreError::Full { free: 0, needed });
-    let reclaimed = store
-        .db
-        .reclaim_space(u64::MAX, SMALL_TABLE_BYTES, &full, &mut || true);
-    assert!(matches!(reclaimed, Err(StoreError::Full { .. })));
-    assert_eq!(data.disk_space(), before);
-}
-
-#[test]
 fn reclaim_takes_larger_steps_for_a_table_of_deletions() {
     let dir = tempfile::tempdir().unwrap();
     let store = store_of_small_tables(dir.path(), Family::Data);
     // Write one table of deletions that overlaps more than 50 tables of the last level, which is more than a normal step merges.
     write_table(&store, Family::Data, 1..ROWS - 1, None);
-    let drained = store.db.reclaim_space(
-        SMALL_FAMILY_BYTES,
-        SMALL_TABLE_BYTES,
-        &|_| Ok(()),
-        &mut || true,
-    );
+    let drained = store
+        .db
+        .reclaim_space(SMALL_FAMILY_BYTES, SMALL_TABLE_BYTES, &mut || true);
     assert!(drained.unwrap());
     assert_eq!(store.db.tree(Family::Data).approximate_len(), 2);
 }
 
 #[test]
-fn reclaim_changes_nothing_without_free_disk_space() {
+fn reclaim_writes_no_table_without_free_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     (0..2).for_each(|round| write_table(&store, Family::Data, 0..10, Some(round)));
+    drop(store);
+    let store = open_on_full_disk(dir.path());
+    apply(&store, &[put(Family::Data, "unflushed", "value")]);
     let before = table_files(&store, Family::Data);
-    let full = |needed| Err(StoreError::Full { free: 0, needed });
-    let outcome = store.reclaim(&full, &mut || true);
+    let outcome = store.reclaim(&mut || true);
     assert!(matches!(outcome, Err(StoreError::Full { .. })));
     assert_eq!(table_files(&store, Family::Data), before);
+}
+
+#[test]
+fn a_compaction_without_disk_space_does_not_block_writes_until_level_0_is_at_its_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_on_full_disk(dir.path());
+    let are_deletes_stopped = || {
+        let thresholds = store.thresholds().unwrap();
+        thresholds.deletes == thresholds.data
+    };
+    for round in 0..4 * workers::HALT_RUNS {
+        assert!(!are_deletes_stopped());
+        write_table(&store, Family::Data, 0..2, Some(round as u64));
+        store.db.wait_for_workers(workers::HALT_RUNS).unwrap();
+    }
+    assert!(are_deletes_stopped());
+    store.check_failure().unwrap();
+    drop(store);
+
+    let store = open(dir.path());
+    store.db.wait_for_workers(workers::HALT_RUNS).unwrap();
+    let last = value(1, 4 * workers::HALT_RUNS as u64 - 1);
+    assert_eq!(store.get(Family::Data, &key(1)).unwrap(), Some(last));
 }
 
 #[test]
@@ -197,8 +215,12 @@ fn housekeeping_drops_tables_of_truncated_log_entries_without_reading_them() {
     let log = store.db.tree(Family::Log);
     let (before, next_table) = (log.disk_space(), log.next_table_id());
     store.forget(Family::Log, key(100), key(ROWS - 100));
-    store.housekeep().unwrap();
-    assert!(log.disk_space() < before / 5);
+    // Housekeeping skips a tree during a compaction, such as the move of the last table to its level.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while log.disk_space() >= before / 5 {
+        assert!(Instant::now() < deadline, "no table was dropped");
+        store.housekeep().unwrap();
+    }
     assert_eq!(log.next_table_id(), next_table, "no table was written");
     for row in (0..100).chain(ROWS - 100..=ROWS) {
         assert_eq!(
@@ -209,13 +231,13 @@ fn housekeeping_drops_tables_of_truncated_log_entries_without_reading_them() {
 }
 
 #[test]
-fn housekeeping_reserves_disk_space_for_compactions() {
+fn a_flush_raises_the_headroom_by_the_size_of_its_table() {
     let dir = tempfile::tempdir().unwrap();
     let raw = open(dir.path());
+    let needed = || raw.thresholds().unwrap().data;
+    let before = needed();
     write_table(&raw, Family::Data, 0..ROWS, Some(0));
-    assert_eq!(raw.compaction_bytes(), 0);
-    raw.housekeep().unwrap();
-    assert_eq!(Some(raw.compaction_bytes()), raw.table_bytes());
+    assert_eq!(Some(needed() - before), raw.table_bytes());
 }
 
 #[test]
@@ -230,6 +252,7 @@ fn closing_cancels_a_long_compaction_and_loses_nothing() {
         .closing
         .get_or_init(|| Instant::now() - CLOSING_GRACE);
     assert!(store.maintain().is_err());
+    assert_eq!(table_files(&store, Family::Data).len(), 1);
     drop(store);
     let store = open(dir.path());
     assert_eq!(
