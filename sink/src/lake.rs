@@ -277,7 +277,8 @@ async fn is_before_restore(
         false => it.is_among(&source.accepted_restores),
     };
     is_restored(error)
-        || ((is_too_old(error) || is_unrelated(error)) && restores.finished().await.is_some_and(explains))
+        || ((is_too_old(error) || is_unrelated(error))
+            && restores.finished().await.is_some_and(explains))
 }
 
 /// Waits for the restore to finish, and appends its marker. Returns false if the table has another mark than `saved`.

@@ -158,7 +158,10 @@ impl<'a> Restores<'a> {
                 Err(error) => errors.push(error),
             }
         }
-        match replies.into_iter().max_by_key(|it| it.configuration_version) {
+        match replies
+            .into_iter()
+            .max_by_key(|it| it.configuration_version)
+        {
             Some(newest) => Ok(newest.keyspaces),
             // An endpoint that is down must not hide that the others deny access.
             None => errors
@@ -252,7 +255,11 @@ mod tests {
                 is_merge,
                 ..KeyspaceRestore::default()
             };
-            assert_eq!(precedes(&restore, since_ms), expected, "{restore:?} {since_ms}");
+            assert_eq!(
+                precedes(&restore, since_ms),
+                expected,
+                "{restore:?} {since_ms}"
+            );
         }
     }
 }

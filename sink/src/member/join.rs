@@ -77,7 +77,9 @@ async fn reads_since_ms(client: &Client, source: &Source) -> Option<u64> {
     let Ok(all) = listed.await else {
         return Some(0);
     };
-    all.iter().find(|it| it.name == source.name).map(|it| it.since_ms)
+    all.iter()
+        .find(|it| it.name == source.name)
+        .map(|it| it.since_ms)
 }
 
 /// Creates the consumer unless it exists. `start` replaces the configured starting position.

@@ -1,11 +1,13 @@
 //! Backup, restore, recovery and repair, run through the binary against real nodes in this process.
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Instant;
 
+use hansa_client::Admin;
+use hansa_client::admin::KeyspaceRestore;
 use hansa_node::store::Engine;
 use tempfile::TempDir;
 
@@ -277,6 +279,48 @@ fn an_interrupted_restore_completes_when_it_is_run_again() {
     running.wait().unwrap();
     away.ok(&["backup", "restore", &backup]);
     assert_eq!(contents(&away), contents(&home));
+}
+
+#[test]
+fn a_restore_into_a_keyspace_with_rows_is_a_merge_and_an_unfinished_one_can_be_abandoned() {
+    let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
+    fill(&home);
+    let (_folder, backup) = place();
+    home.ok(&["backup", "create", &backup]);
+    away.ok(&["kv", "put", "profiles", "own", "row", "--level", "strong"]);
+    away.ok(&["backup", "restore", &backup, "profiles", "stock"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let admin = runtime
+        .block_on(Admin::connect(&away.endpoints[0], PATIENCE))
+        .unwrap();
+    let merges = || {
+        let keyspaces = runtime.block_on(admin.topology()).unwrap().keyspaces;
+        let records = keyspaces
+            .into_iter()
+            .filter_map(|it| Some((it.name, it.restore?.is_merge)));
+        records.collect::<Vec<_>>()
+    };
+    let finished = [("profiles".to_owned(), true), ("stock".to_owned(), false)];
+    assert_eq!(merges(), finished);
+
+    let begun = KeyspaceRestore {
+        id: 1,
+        cluster: "home".to_owned(),
+        keyspace: "carts".to_owned(),
+        ..KeyspaceRestore::default()
+    };
+    runtime
+        .block_on(admin.record_restore("carts", &begun, false))
+        .unwrap();
+    assert_eq!(
+        code(&away.hansa(&["backup", "abandon", "carts", "unknown"])),
+        2
+    );
+    let abandon =
+        |names: &[&str]| away.json(&[&["backup", "abandon"], names].concat())["abandoned"].clone();
+    assert_eq!(abandon(&["profiles"]), json!([]));
+    assert_eq!(abandon(&[]), json!(["carts"]));
+    assert_eq!(merges(), finished);
 }
 
 #[test]

@@ -27,7 +27,11 @@ async fn start() -> Running {
 
 /// Records a restore of the keyspace `profiles` from a cluster.
 async fn record(node: &Running, cluster: &str, finished: bool) -> v1::KeyspaceRestore {
-    let request = v1::RecordRestoreRequest {
+    send(node, request(cluster, finished)).await.unwrap()
+}
+
+fn request(cluster: &str, finished: bool) -> v1::RecordRestoreRequest {
+    v1::RecordRestoreRequest {
         keyspace: "profiles".into(),
         restore: Some(v1::KeyspaceRestore {
             id: 7,
@@ -37,10 +41,14 @@ async fn record(node: &Running, cluster: &str, finished: bool) -> v1::KeyspaceRe
             ..v1::KeyspaceRestore::default()
         }),
         finished,
-    };
+        abandon: false,
+    }
+}
+
+async fn send(node: &Running, request: v1::RecordRestoreRequest) -> Option<v1::KeyspaceRestore> {
     let mut admin = AdminClient::new(channel(node.clients).await);
     let reply = admin.record_restore(request).await.unwrap();
-    reply.into_inner().restore.unwrap()
+    reply.into_inner().restore
 }
 
 fn times(ms: u64) -> Context {
@@ -182,12 +190,14 @@ async fn positions_from_before_a_missed_restore_learn_of_its_loss() {
             keyspace: "profiles".into(),
             to_ms: TO_MS + 30,
             finished_ms: 0,
+            is_merge: false,
             earlier: vec![
                 earlier("old", TO_MS - 10, TO_MS + 10),
                 earlier("older", TO_MS - 40, TO_MS - 20),
             ],
         }),
         finished: true,
+        abandon: false,
     };
     let mut admin = AdminClient::new(channel(node.clients).await);
     admin.record_restore(request).await.unwrap();
@@ -209,30 +219,90 @@ async fn positions_from_before_a_missed_restore_learn_of_its_loss() {
 #[tokio::test]
 async fn a_consumer_that_starts_now_after_a_restore_is_reported_until_it_is_rewound() {
     let node = start().await;
-    let send = async |request: serde_json::Value| {
+    let warnings_after = async |request: serde_json::Value| {
         call(&node, "consumers", &request).await.unwrap();
         node.edge.survey_consumers().await.unwrap();
         node.edge.status_reply(&Who::Anybody).restore_warnings
     };
     let spec = json!({"keyspace": "profiles"});
     assert!(
-        send(json!({"name": "before", "create": spec}))
+        warnings_after(json!({"name": "before", "create": spec}))
             .await
             .is_empty()
     );
     record(&node, "old", true).await;
     assert!(
-        send(json!({"name": "copy", "create": spec, "rows": true}))
+        warnings_after(json!({"name": "copy", "create": spec, "rows": true}))
             .await
             .is_empty()
     );
 
-    let warnings = send(json!({"name": "mails", "create": spec})).await;
+    let warnings = warnings_after(json!({"name": "mails", "create": spec})).await;
     assert_eq!(warnings.len(), 1);
     assert!(warnings[0].contains("hansa consumer rewind mails --to rows"));
     assert!(
-        send(json!({"name": "mails", "rewind": true, "rows": true}))
+        warnings_after(json!({"name": "mails", "rewind": true, "rows": true}))
             .await
+            .is_empty()
+    );
+}
+
+#[tokio::test]
+async fn an_abandoned_restore_leaves_no_trace_and_a_finished_one_cannot_be_abandoned() {
+    let node = start().await;
+    let abandon = || v1::RecordRestoreRequest {
+        abandon: true,
+        ..request("old", false)
+    };
+    record(&node, "old", false).await;
+    let blocked = changes(&node, From::Rows(true)).await.unwrap_err();
+    assert!(blocked.message.contains("hansa backup abandon profiles"));
+    for _ in 0..2 {
+        assert_eq!(send(&node, abandon()).await, None);
+    }
+    changes(&node, From::Rows(true)).await.unwrap();
+    assert!(
+        node.edge
+            .status_reply(&Who::Anybody)
+            .restore_warnings
+            .is_empty()
+    );
+
+    let finished = record(&node, "old", true).await;
+    assert_eq!(send(&node, abandon()).await, Some(finished));
+}
+
+#[tokio::test]
+async fn a_merge_does_not_disturb_the_readers_of_its_keyspace() {
+    let node = start().await;
+    let own = changes(&node, From::Rows(true)).await.unwrap().cursor;
+    for finished in [false, true] {
+        // The backup is of a copy of this keyspace.
+        let mut merge = request("copy", finished);
+        let restore = merge.restore.as_mut().unwrap();
+        (restore.is_merge, restore.to_ms) = (true, TO_MS + 30);
+        restore.earlier.push(v1::EarlierRestore {
+            cluster: "alone".into(),
+            keyspace: "profiles".into(),
+            to_ms: TO_MS,
+            finished_ms: TO_MS + 10,
+        });
+        send(&node, merge).await;
+        changes(&node, From::Rows(true)).await.unwrap();
+        changes(&node, From::Cursor(own.clone())).await.unwrap();
+        read(&node, "profiles", token("alone", TO_MS + 20))
+            .await
+            .unwrap();
+        let other = changes(&node, cursor("copy", 0)).await.unwrap_err();
+        assert_eq!(other.reason, "CURSOR_TOO_OLD");
+    }
+    let create = json!({"name": "mails", "create": {"keyspace": "profiles"}});
+    call(&node, "consumers", &create).await.unwrap();
+    node.edge.survey_consumers().await.unwrap();
+    assert!(
+        node.edge
+            .status_reply(&Who::Anybody)
+            .restore_warnings
             .is_empty()
     );
 }

@@ -17,13 +17,14 @@ use hansa_proto::v1::{Level, TopologyRequest};
 use cluster::{KEPT, Nodes, rows};
 
 /// The formats and engines that have a fixture. Both engines store the same records, so one fixture is enough for `sled`.
-const STORED: [(u8, Engine); 6] = [
+const STORED: [(u8, Engine); 7] = [
     (1, Engine::Fjall),
     (1, Engine::Sled),
     (2, Engine::Fjall),
     (3, Engine::Fjall),
     (4, Engine::Fjall),
     (5, Engine::Fjall),
+    (6, Engine::Fjall),
 ];
 
 /// A keyspace that was added to the running cluster in the fixtures of format 2 and later. The nodes' stored metadata lists it, but the
@@ -89,4 +90,9 @@ async fn data_of_format_4_is_read_completely() {
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_5_is_read_completely() {
     opens_whole(STORED[5]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_of_format_6_is_read_completely() {
+    opens_whole(STORED[6]).await;
 }

@@ -10,6 +10,7 @@ mod consumers;
 mod erasure;
 mod fields;
 mod moves;
+mod old_files;
 mod residency;
 mod stored;
 mod topology;

@@ -152,6 +152,7 @@ async fn a_site_continues_after_a_purge_and_sends_what_a_later_restore_lacks() {
                 ..v1::KeyspaceRestore::default()
             }),
             finished: true,
+            abandon: false,
         };
         admin.record_restore(request).await.unwrap();
     }
@@ -197,6 +198,7 @@ async fn a_site_continues_after_the_purge_of_a_restored_keyspace_and_an_unrelate
             ..v1::KeyspaceRestore::default()
         }),
         finished: true,
+        abandon: false,
     };
     admin.record_restore(record("orders")).await.unwrap();
     let mut site = shop.start_site(&[]).await;
@@ -217,6 +219,49 @@ async fn a_site_continues_after_the_purge_of_a_restored_keyspace_and_an_unrelate
         contents(&mut hub, "orders").await
     })
     .await;
+    shop.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_site_continues_during_a_merge_and_sends_nothing_again() {
+    let mut shop = Shop::with_grants(
+        json!([{"may": ["download"], "keyspace": "counter"}]),
+        |_| {},
+    )
+    .await;
+    create(&shop, "orders", "register").await;
+    shop.grant(json!([
+        {"may": ["upload"], "keyspace": "orders", "prefix": "up/"},
+        {"may": ["download"], "keyspace": "orders", "prefix": "down/"}
+    ]))
+    .await;
+    let mut hub = shop.hub.client(0).await;
+    let mut admin = AdminClient::new(shop.hub_channel());
+    let mut site = shop.start_site(&[]).await;
+    shop.settled().await;
+    for (finished, key, rows) in [(false, "up/a", 1), (true, "up/b", 2)] {
+        let request = v1::RecordRestoreRequest {
+            keyspace: "orders".to_owned(),
+            restore: Some(v1::KeyspaceRestore {
+                id: 1,
+                cluster: "branch".to_owned(),
+                keyspace: "orders".to_owned(),
+                is_merge: true,
+                ..v1::KeyspaceRestore::default()
+            }),
+            finished,
+            abandon: false,
+        };
+        admin.record_restore(request).await.unwrap();
+        order(&mut site, key, "uploaded").await;
+        becomes(rows, async || contents(&mut hub, "orders").await.len()).await;
+    }
+    order(&mut hub, "down/c", "downloaded").await;
+    becomes(3, async || contents(&mut site, "orders").await.len()).await;
+    shop.settled().await;
+    // A site that sends its uploads again to an unknown keyspace warns about it for a week.
+    let links = shop.status().await.keyspaces;
+    assert!(links.iter().all(|it| it.warning.is_empty()), "{links:?}");
     shop.stop().await;
 }
 
