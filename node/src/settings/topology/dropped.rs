@@ -154,10 +154,15 @@ impl Dropped {
     pub(super) fn omission_warnings(&self, named: &TopologySpec) -> Vec<String> {
         let warning = |it: &Keyspace| {
             let all = self.among(named);
-            let settings = all.topology.keyspaces.get(it.number)?;
+            let mut settings = all.topology.keyspaces.get(it.number)?.clone();
+            // The same file may have removed nodes.
+            let regions = named.topology.regions.iter();
+            let holding = regions.filter(|it| settings.regions.contains(&it.name));
+            let nodes = holding.map(|it| it.nodes.len()).min()?;
+            settings.replicas = settings.replicas.min(nodes.try_into().ok()?);
             let name = &settings.name;
             let options = all
-                .fields_of(settings)
+                .fields_of(&settings)
                 .into_iter()
                 .filter_map(|(field, value)| {
                     Some(match field {
@@ -167,7 +172,7 @@ impl Dropped {
                 });
             Some(format!(
                 "keyspace `{name}` was dropped because a topology file did not list it, and its data will be deleted 24 hours after the \
-                 drop; to bring it back, run `hansa keyspace create {name}{}`",
+                 drop; to bring it back, run `hansa keyspace create {name}{}`, or to delete it now, run `hansa keyspace drop {name} --purge`",
                 options.collect::<String>()
             ))
         };
@@ -323,8 +328,8 @@ impl Dropped {
         };
         match self.kept().map(|(name, _)| name).find(is_nowhere) {
             Some(name) => Err(ChangeRefused::new(format!(
-                "no region would be left to hold the data of the dropped keyspace `{name}`; create it again to keep its data, or \
-                 delete the data permanently with `hansa topology apply --purge {name}` first"
+                "no region would be left to hold the data of the dropped keyspace `{name}`; list or create it again to keep its data, \
+                 or delete the data permanently with `hansa keyspace drop {name} --purge` first"
             ))),
             None => Ok(()),
         }
@@ -485,6 +490,24 @@ mod tests {
         }
         let twice = apply(&dropped, "", "carts").unwrap();
         assert!(twice.dropped().next().is_none());
+    }
+
+    #[test]
+    fn the_command_that_undoes_a_drop_fits_the_remaining_nodes() {
+        let mut running = file();
+        let carts = running
+            .topology
+            .keyspaces
+            .iter_mut()
+            .find(|it| it.name == "carts");
+        carts.unwrap().replicas = 3;
+        let mut next = running.clone();
+        next.topology.keyspaces.retain(|it| it.name != "carts");
+        let dropped = Dropped::default().followed_by(&running, &mut next, &[], 0);
+        let mut dropped = dropped.unwrap();
+        dropped.mark_omitted("carts");
+        let warnings = dropped.omission_warnings(&next);
+        assert!(warnings[0].contains(" --set replicas=1"), "{warnings:?}");
     }
 
     #[test]

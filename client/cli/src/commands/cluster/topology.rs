@@ -56,6 +56,8 @@ type CommandOutput = (Json, String, Code);
 /// The topologies that the nodes of a cluster are running with.
 struct RunningTopology {
     nodes: ReachableNodes,
+    /// Whether a node has a version before 0.5.0, and therefore drops every keyspace that a file does not list.
+    has_older_node: bool,
     by_node: BTreeMap<String, NodeTopology>,
     /// The nodes that did not report their topology, each with the reason.
     unchecked: BTreeMap<String, String>,
@@ -85,7 +87,9 @@ pub(crate) async fn run(args: &TopologyArgs) -> Result<Code, Failure> {
     let running = RunningTopology::query(&args.reach);
     let output = Output::new(args.printing.format);
     let (json, text, code) = match &args.command {
-        TopologyCommand::Show => show(&running.await?)?,
+        TopologyCommand::Show {
+            keep_unlisted_keyspaces,
+        } => show(&running.await?, *keep_unlisted_keyspaces)?,
         TopologyCommand::Plan(wanted) => {
             plan(&TargetTopology::read(wanted)?, &running.await?).await?
         }
@@ -222,8 +226,10 @@ impl RunningTopology {
                 );
             }
         }
+        let is_older = |version: &str| (1..5).any(|it| version.starts_with(&format!("0.{it}.")));
         Ok(RunningTopology {
             nodes,
+            has_older_node: cluster.statuses.iter().any(|it| is_older(&it.version)),
             by_node,
             unchecked,
             now_ms,
@@ -264,7 +270,7 @@ impl RunningTopology {
     }
 }
 
-fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
+fn show(running: &RunningTopology, keeps_unlisted: bool) -> Result<CommandOutput, Failure> {
     let (one, NodeTopology { described, .. }) = running.newest()?;
     if let Some(other) = running.incompatible_node()? {
         return Err(Failure::Node(format!(
@@ -272,7 +278,8 @@ fn show(running: &RunningTopology) -> Result<CommandOutput, Failure> {
              FILE` to see which nodes need a restart"
         )));
     }
-    let file = running.gaps("# ") + &described.to_text().map_err(wrong)?;
+    let key = lines(keeps_unlisted.then(|| KEEP_UNLISTED.replace('=', " = ")));
+    let file = running.gaps("# ") + &key + &described.to_text().map_err(wrong)?;
     let json = json!({"epoch": described.topology.epoch, "file": file});
     Ok((json, file, Code::Ok))
 }
@@ -290,7 +297,11 @@ async fn plan(
     let mut wanted = target.at(newest, &[]).map_err(wrong)?;
     let mut dry_run = None;
     let next = newest.described.followed_by(&wanted.spec);
-    if may_apply && next.is_ok_and(|(_, changes)| !changes.is_empty()) {
+    if next.is_err() {
+        wanted = target
+            .at(newest, &running.table_keyspaces())
+            .map_err(wrong)?;
+    } else if may_apply && next.is_ok_and(|(_, changes)| !changes.is_empty()) {
         let outcome = apply::dry_run(running, target).await?;
         let protected = match &outcome {
             Ok(reply) => reply.kept_keyspaces.clone(),

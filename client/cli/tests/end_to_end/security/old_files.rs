@@ -54,6 +54,11 @@ fn apply_in_terminal(bank: &Bank, answer: &str) -> (i32, String) {
 #[test]
 fn the_key_and_the_flag_keep_a_keyspace_that_the_file_does_not_list() {
     let bank = with_orders("keeping");
+    let saved = bank.ok("topology show --keep-unlisted-keyspaces");
+    assert!(
+        saved.starts_with("keep_unlisted_keyspaces = true\n"),
+        "{saved}"
+    );
     let file = bank.read("topology.toml");
     bank.write(
         "keeping.toml",
@@ -125,7 +130,7 @@ fn a_file_keeps_the_keyspaces_of_tables_although_no_node_serves_them() {
     let bank = with_orders("tables");
     bank.ok("keyspace create unused --type register --shards 2");
     bank.ok("keyspace create dynamodb-catalog --type register --shards 2 --mixing strong_only --regions de,fr");
-    bank.ok(r#"kv put dynamodb-catalog table Orders {"name":"Orders","keyspace":"orders","generation":"1"} @de"#);
+    bank.ok(r#"kv put dynamodb-catalog table {"name":"Orders","keyspace":"orders","generation":"1"} --sort Orders @de"#);
     for command in ["topology plan", "topology apply"] {
         let shown = bank.json(command, &format!("{command} topology.toml @us"));
         assert_eq!(shown["kept"], json!(["orders", "dynamodb-catalog"]));

@@ -6,6 +6,7 @@
 //! node has started and is waiting to be added to the topology.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use hansa_client::admin::{ApplyTopologyReply, ApplyTopologyRequest};
@@ -21,7 +22,7 @@ use super::weak_writes::WeakWrites;
 use super::{NodeTopology, RunningTopology, TargetTopology, effects, lines};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{Code, Failure, TOPOLOGY, code_after_printing};
-use crate::terminal::output::Output;
+use crate::terminal::output::{Output, note_lines};
 
 /// How often the nodes are polled while waiting for a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -104,6 +105,7 @@ async fn announce(
     deadline: Instant,
     output: Output,
 ) -> Result<Preview, Failure> {
+    running.check_can_keep(target)?;
     let dry_run = ApplyTopologyRequest {
         plan_only: true,
         ..request.clone()
@@ -118,7 +120,10 @@ async fn announce(
         preview.warnings.extend(votes);
     }
     preview.warnings.extend(planned.warnings);
-    preview.text().lines().for_each(|it| output.remark(it));
+    // A program that reads JSON expects only an error on standard error, and finds the warnings in the plan and in the result.
+    if !output.is_json() || io::stderr().is_terminal() {
+        note_lines(&preview.text());
+    }
     if preview.confirm_drops()? && request.if_epoch == 0 {
         request.if_epoch = current.described.topology.epoch;
     }

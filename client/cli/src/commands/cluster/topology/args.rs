@@ -27,8 +27,12 @@ The output shows the default levels defined in the topology, not overrides set w
 first `hansa topology apply`, the addresses come from the topology file of one node.
 
 Example:
-  hansa topology show > running.toml")]
-    Show,
+  hansa topology show --keep-unlisted-keyspaces > running.toml")]
+    Show {
+        /// Add `keep_unlisted_keyspaces = true`, so that applying the file does not drop the keyspaces that are created later
+        #[arg(long)]
+        keep_unlisted_keyspaces: bool,
+    },
     /// Preview a topology change and the steps that it requires, without applying it
     #[command(after_help = "\
 Examples:
@@ -39,7 +43,7 @@ Examples:
     #[command(after_help = "\
 The command returns once the change is committed. This requires a majority of regions, once all nodes have been \
 running together. After the first change, the cluster stores the topology itself, and nodes use their topology files only to \
-find their peers. The order of entries and the epoch in the file are ignored. Applying the same change twice is safe.
+find their peers. The order of entries in the file is ignored, and an old epoch only causes a warning. Applying the same change twice is safe.
 
 Adding or removing nodes starts rebalancing. Start new nodes with `hansa serve --join`, and keep departing nodes \
 running until rebalancing has finished.
@@ -71,7 +75,7 @@ Example:
     /// Check that the topology of every node matches a file
     #[command(after_help = "\
 Exits with code 1 if any node differs from the file, even if only in an address. Otherwise exits with code 3 if a \
-node does not respond. If the file has `keep_unlisted_keyspaces = true`, the keyspaces that commands have added are not differences.
+node does not respond. If the file has `keep_unlisted_keyspaces = true`, the keyspaces that it does not list are not differences.
 
 Example:
   hansa topology drift topology.toml")]

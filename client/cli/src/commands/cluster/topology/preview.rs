@@ -33,6 +33,20 @@ impl RunningTopology {
             _ => used.into_iter().cloned().collect(),
         }
     }
+
+    /// Fails if the change must keep an unlisted keyspace, but could reach a node that cannot do so.
+    pub(super) fn check_can_keep(&self, target: &TargetTopology<'_>) -> Result<(), Failure> {
+        let (_, current) = self.newest()?;
+        let wanted = target.at(current, &self.table_keyspaces());
+        match wanted.map(|it| it.kept).unwrap_or_default() {
+            kept if self.has_older_node && !kept.is_empty() => Err(Failure::local(format!(
+                "the file does not list {}, and nodes before version 0.5.0 cannot keep unlisted keyspaces; nothing was changed. \
+                 Upgrade all nodes, or apply a file that lists every keyspace",
+                kept.join(", ")
+            ))),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Preview {
@@ -153,8 +167,14 @@ fn of_file(
     if current.moving.is_some() && changes.iter().any(Change::moves_data) {
         warnings.push("the file does not have the placement of the rebalancing in progress, so the change can roll it back".to_owned());
     }
+    let is_explained = |change: &Change| {
+        let assignment = format!("{}=", change.path());
+        target.set.iter().any(|it| it.starts_with(&assignment))
+            || change.dropped_keyspace().is_some()
+    };
+    let others = changes.iter().filter(|it| !is_explained(it));
+    let changes: Vec<String> = others.map(|it| format!("\n  {it}")).collect();
     if new.epoch < old.epoch && !changes.is_empty() {
-        let changes: Vec<String> = changes.iter().map(|it| format!("\n  {it}")).collect();
         warnings.push(format!(
             "the file has epoch {}, but the cluster is at epoch {}, so these changes may undo later changes:{}",
             new.epoch,

@@ -1,4 +1,4 @@
-//! `hansa backup abandon`: removes the records of unfinished restores, so that no reader waits for them.
+//! `hansa backup abandon`: removes the records of unfinished restores, so that no new reader waits for them.
 
 use hansa_client::admin::KeyspaceInfo;
 use serde_json::json;

@@ -47,9 +47,10 @@ Examples:
   hansa backup restore backups/2026-01-01 --endpoint http://new-1:7101
   hansa backup restore backups/2026-01-01 carts stock")]
     Restore(RestoreArgs),
-    /// Abandon an unfinished restore, so that streams, sinks and edge sites stop waiting for it
+    /// Abandon an unfinished restore, so that new watches and sinks stop waiting for it
     #[command(after_help = "\
-Stop the restore command first. The rows that it has written stay. You can start the same restore again later.
+Stop the restore command first. The rows that it has written stay. If the keyspace replaces a lost one, finish its restore instead: the readers \
+and edge sites of the lost keyspace need that.
 
 Examples:
   hansa backup abandon
