@@ -105,7 +105,8 @@ impl Edge {
         tokio::join!(
             self.check_existing_rows(),
             self.check_queued_rows(),
-            self.store_sightings()
+            self.store_sightings(),
+            self.scan_older_indexes()
         );
     }
 

@@ -6,7 +6,7 @@
 //! `verify/cursors.rs` keeps the position within a step.
 
 mod cursors;
-mod values;
+pub(super) mod values;
 
 use std::time::Duration;
 

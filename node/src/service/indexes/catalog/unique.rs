@@ -27,6 +27,9 @@ pub(in crate::service::indexes) struct Uniqueness {
     /// they change the catalog.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::service::indexes) has_wrong_types: bool,
+    /// Whether `has_wrong_types` covers all rows. It does not for an index of an earlier version, until a scan has ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::service::indexes) are_types_known: bool,
 }
 
 impl Uniqueness {
@@ -37,6 +40,7 @@ impl Uniqueness {
             duplicates: None,
             fenced_ms: None,
             has_wrong_types: false,
+            are_types_known: true,
         }
     }
 
@@ -209,14 +213,17 @@ impl Catalog {
         has_ended
     }
 
-    /// Returns whether the index is unique, and had the other value.
+    /// Returns whether anything has changed.
     pub(in crate::service::indexes) fn set_wrong_types(
         &mut self,
         number: u32,
         are_found: bool,
     ) -> bool {
-        let unique = self.uniqueness_mut(number);
-        unique.is_some_and(|it| std::mem::replace(&mut it.has_wrong_types, are_found) != are_found)
+        self.uniqueness_mut(number).is_some_and(|it| {
+            let before = *it;
+            (it.has_wrong_types, it.are_types_known) = (are_found, true);
+            *it != before
+        })
     }
 
     fn uniqueness_mut(&mut self, number: u32) -> Option<&mut Uniqueness> {

@@ -122,7 +122,7 @@ impl Edge {
     }
 
     /// Whether this node is the first holder of a keyspace that it can reach and that votes. Witnesses come last.
-    fn is_checker(&self, keyspace: KeyspaceId) -> bool {
+    pub(super) fn is_checker(&self, keyspace: KeyspaceId) -> bool {
         let (names, status) = (self.names(), self.driver.status());
         let working = status.peers.iter().filter(|it| it.reachable && it.votes);
         let local = (status.standing == Standing::Voting).then_some(self.node);

@@ -1,21 +1,24 @@
 //! Remembers which unique indexes omit rows because a field has a wrong type, so that `hansa check` can warn without a scan.
 //!
 //! Writes, the check for duplicates and verifications set a flag in the catalog. Only a complete scan that finds no such row clears it.
+//! An index from before version 0.5.0 is scanned once after the upgrade.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use hansa_consistency::configuration::FORMAT_6;
 use hansa_consistency::key::Row;
-use hansa_consistency::unstable::index::UniqueIndex;
+use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
 use hansa_consistency::unstable::transaction::{Call, Verdict};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::RETRY_AFTER;
+use super::{PAGE_WITHIN, RETRY_AFTER};
 use crate::failure::Failure;
 use crate::lock::lock;
 use crate::service::Edge;
 use crate::service::indexes::AppliedCatalog;
+use crate::service::indexes::verify::values::ScanPosition;
 
 /// The numbers of the indexes whose flag this node has yet to set.
 #[derive(Default)]
@@ -37,6 +40,14 @@ impl AppliedCatalog {
     pub(super) fn has_wrong_types(&self, number: u32) -> bool {
         let uniqueness = self.catalog.uniqueness(number);
         uniqueness.is_some_and(|it| it.has_wrong_types)
+    }
+
+    /// The unique indexes whose rows have never been searched for wrong types.
+    fn with_unknown_types(&self) -> Vec<IndexId> {
+        let all = self.catalog.definitions();
+        let unknown = all.filter(|it| it.unique.is_some_and(|it| !it.are_types_known));
+        let ids = unknown.map(|it| it.own_id());
+        ids.filter(|it| self.unique_index(*it).is_some()).collect()
     }
 
     /// The unique indexes that accept a wrong type in this row, and lack the flag.
@@ -78,11 +89,42 @@ impl Edge {
         are_found: bool,
     ) -> Result<(), Failure> {
         let uniqueness = self.applied_catalog().catalog.uniqueness(number);
-        if uniqueness.is_none_or(|it| it.has_wrong_types == are_found) {
+        if uniqueness.is_none_or(|it| it.are_types_known && it.has_wrong_types == are_found) {
             return Ok(());
         }
         let stored = self.change_catalog(|it| Ok(it.set_wrong_types(number, are_found)));
         stored.await.map(drop)
+    }
+
+    /// Scans the indexes of earlier versions until the future is dropped. It waits for stored format 6, because those versions would
+    /// discard the result.
+    pub(super) async fn scan_older_indexes(self: &Arc<Edge>) {
+        let mut configuration = self.watch_configuration();
+        let mut running: Option<(IndexId, ScanPosition)> = None;
+        loop {
+            let unknown = self.applied_catalog().with_unknown_types();
+            if unknown.is_empty() {
+                // The sender belongs to `self`, so it is never dropped.
+                let _ = configuration.changed().await;
+                continue;
+            }
+            let first = || {
+                let id = unknown.iter().find(|it| self.is_checker(it.keyspace))?;
+                let is_upgraded = self.writes_format(FORMAT_6).unwrap_or(false);
+                is_upgraded.then(|| (*id, ScanPosition::default()))
+            };
+            running = running.filter(|it| unknown.contains(&it.0)).or_else(first);
+            if let Some((id, position)) = running.clone()
+                && let Ok((page, next)) = self
+                    .scan_values(id, position, true, self.after(PAGE_WITHIN))
+                    .await
+                && page.error.is_empty()
+            {
+                running = next.map(|it| (id, it));
+            } else {
+                sleep(RETRY_AFTER).await;
+            }
+        }
     }
 
     /// Stores this node's sightings until the future is dropped.

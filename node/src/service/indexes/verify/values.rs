@@ -28,7 +28,7 @@ const SAMPLES_MAX: usize = 10;
 
 /// The progress of a scan.
 #[derive(Clone, Default)]
-pub(super) struct ScanPosition {
+pub(in crate::service::indexes) struct ScanPosition {
     /// The unfinished shards, each with the storage key at which it continues.
     open: Vec<(ShardId, Bytes)>,
     /// The number of shards that are unfinished or finished.
@@ -84,7 +84,7 @@ pub(super) fn retain_samples(result: &mut v1::IndexVerification, is_shown: impl 
 
 impl Edge {
     /// Scans one page of a keyspace that this node holds. Returns the position of the next page, unless this page was the last.
-    pub(super) async fn scan_values(
+    pub(in crate::service::indexes) async fn scan_values(
         &self,
         id: IndexId,
         mut position: ScanPosition,

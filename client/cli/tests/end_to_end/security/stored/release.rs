@@ -22,8 +22,12 @@ const SITE: &str = "kiosk";
 const SITE_NUMBER: usize = 3;
 
 /// Unpacks an archive, and starts its cluster. Each node first runs alone for `check_local_data`, so that its peers cannot supply data that
-/// it has failed to read.
-pub(super) fn open(archive: &str, check_local_data: fn(&LoneNode<'_>)) -> Bank {
+/// it has failed to read. Waits until the report of `hansa check` has this exit code and this text.
+pub(super) fn open(
+    archive: &str,
+    check_local_data: fn(&LoneNode<'_>),
+    (code, report): (i32, &str),
+) -> Bank {
     let mut bank = unpack(archive);
     for node in [DE, FR, US] {
         bank.start(node);
@@ -34,6 +38,7 @@ pub(super) fn open(archive: &str, check_local_data: fn(&LoneNode<'_>)) -> Bank {
     }
     check_offline_site(&mut bank);
     start_cluster(&mut bank);
+    bank.until("check", code, report);
     bank
 }
 
@@ -84,7 +89,6 @@ fn start_cluster(bank: &mut Bank) {
         );
     }
     bank.ok(&apply);
-    bank.until("check", 0, "");
 }
 
 /// Returns the JSON objects that a command prints.

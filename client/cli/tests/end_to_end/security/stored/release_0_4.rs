@@ -17,7 +17,9 @@ const EXPIRY_MS: [u64; 4] = [
 
 #[test]
 fn data_of_release_0_4_is_readable_and_usable() {
-    let mut bank = release::open("release_0_4.tar.gz", check_local_data);
+    // The nodes find the row `seven` on their own. The report would list any other problem first.
+    let report = (1, "nodes=3;;;0;3\nWARNING: the unique index");
+    let mut bank = release::open("release_0_4.tar.gz", check_local_data, report);
     check_dropped_keyspace(&bank);
     check_restore_record(&bank);
     check_sessions(&bank);
@@ -130,6 +132,7 @@ fn check_unique_index(bank: &Bank) {
         ));
     }
     bank.until("index verify users by-email", 0, "");
+    bank.until("check", 0, "");
 }
 
 fn check_consumer(bank: &Bank) {
