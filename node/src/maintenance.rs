@@ -6,8 +6,8 @@
 //!
 //! Compaction runs while the node is nearly idle, and only if enough data was written or freed since the last run. Its total
 //! cost is therefore a small multiple of the data written. The file `DATA/unmerged` keeps the byte count across
-//! restarts. Compaction runs immediately, regardless of load, after a rotation of data keys, on an operator's request, and when data
-//! is freed on a full disk.
+//! restarts. Compaction runs immediately, regardless of load, after a rotation of data keys, on an operator's request, and
+//! repeatedly on a full disk.
 //!
 //! A large store is compacted in steps. The work pauses when load returns, and continues when the node is idle again.
 
@@ -135,21 +135,46 @@ pub(crate) fn start(
 /// Decides when to compact a store whose disk is full.
 #[derive(Default)]
 struct Relief {
-    /// The store's estimate of its garbage, in bytes, at the last compaction on a full disk, and the time of that compaction.
-    last: Option<(u64, Instant)>,
+    /// The last compaction since the disk has become full.
+    last: Option<ReliefAttempt>,
+}
+
+#[derive(Clone, Copy)]
+struct ReliefAttempt {
+    at: Instant,
+    /// The bytes that the store had written or freed.
+    changed_bytes: u64,
+    /// The time until the next attempt if the store does not change. This attempt may have lacked space only briefly.
+    pause: Duration,
 }
 
 impl Relief {
     fn is_due(&mut self, store: &dyn Store) -> bool {
-        let garbage = store.garbage_bytes();
-        let has_changed = |(before, at): (u64, Instant)| {
-            garbage - before >= MAINTAIN_FROM_BYTES && at.elapsed() >= RELIEF_INTERVAL
-        };
-        let is_due = store.shortage().is_some() && self.last.is_none_or(has_changed);
-        if is_due {
-            self.last = Some((garbage, Instant::now()));
+        if store.shortage().is_none() {
+            self.last.take_if(|it| it.at.elapsed() >= RELIEF_INTERVAL);
+            return false;
         }
-        is_due
+        // The estimate of the garbage omits the deletes of small records, such as index entries.
+        let changed_bytes = store.garbage_bytes() + store.stats().written_bytes;
+        self.is_due_at(Instant::now(), changed_bytes)
+    }
+
+    fn is_due_at(&mut self, at: Instant, changed_bytes: u64) -> bool {
+        let pause = match self.last {
+            None => RELIEF_INTERVAL,
+            Some(last) if at - last.at < RELIEF_INTERVAL => return false,
+            Some(last) if changed_bytes - last.changed_bytes >= MAINTAIN_FROM_BYTES => {
+                RELIEF_INTERVAL
+            }
+            Some(last) if at - last.at >= last.pause => 2 * last.pause,
+            Some(_) => return false,
+        };
+        self.last = Some(ReliefAttempt {
+            at,
+            changed_bytes,
+            pause,
+        });
+        true
     }
 }
 
@@ -446,5 +471,20 @@ mod tests {
         let ended = tokio::time::timeout(MAINTENANCE_INTERVAL / 2, maintenance.stop());
         assert!(ended.await.is_ok());
         maintenance.stop().await;
+    }
+
+    #[test]
+    fn relief_follows_a_change_promptly_and_otherwise_backs_off() {
+        let (mut relief, began) = (Relief::default(), Instant::now());
+        let is_due = |second: &u64| {
+            let changed_bytes = if *second < 100 {
+                0
+            } else {
+                MAINTAIN_FROM_BYTES
+            };
+            relief.is_due_at(began + Duration::from_secs(*second), changed_bytes)
+        };
+        let attempts: Vec<u64> = (0..135).filter(is_due).collect();
+        assert_eq!(attempts, [0, 10, 30, 70, 100, 110, 130]);
     }
 }

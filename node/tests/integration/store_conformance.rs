@@ -157,6 +157,15 @@ fn fjall_cancels_a_compaction_at_the_reserve_and_removes_its_output() {
 }
 
 #[test]
+fn fjall_compresses_its_tables_on_a_full_disk() {
+    let case = concat!(
+        module_path!(),
+        "::fjall_compresses_its_tables_on_a_full_disk"
+    );
+    mounts::with_private_mounts(case, full::with_compressible_values);
+}
+
+#[test]
 fn the_memory_engine_rejects_checkpoints() {
     cases::memory_has_no_checkpoint();
 }

@@ -18,6 +18,7 @@ use hansa_consistency::port::Family;
 use lsm_tree::AbstractTree as _;
 use lsm_tree::compaction::Leveled;
 
+use super::tuning::block_bytes;
 use super::{Db, broken, failure, segment};
 use crate::store::StoreError;
 use crate::store::directory::sync_names;
@@ -148,9 +149,9 @@ impl Db {
         self.compact_whole_within(family, claim)
     }
 
-    /// An upper estimate of the size of the records that a compaction of a family would keep. Reads them all.
+    /// An estimate of the compressed size of the records that a compaction of a family would keep. Reads them all.
     fn live_bytes(&self, family: Family) -> Result<u64, StoreError> {
-        let mut bytes = 0;
+        let (mut bytes, mut block) = (0, Vec::new());
         let snapshot = self.snapshots.newest();
         for record in self.range(&snapshot, family, &[], None, Order::Ascending) {
             let (key, value) = record?;
@@ -158,10 +159,16 @@ impl Db {
                 .end_at(&key)
                 .is_none()
             {
-                bytes += (key.len() + value.len()) as u64 + RECORD_OVERHEAD_BYTES;
+                block.extend_from_slice(&key);
+                block.extend_from_slice(&value);
+                bytes += RECORD_OVERHEAD_BYTES;
+            }
+            if block.len() >= block_bytes(family) as usize {
+                bytes += lz4_flex::compress(&block).len() as u64;
+                block.clear();
             }
         }
-        Ok(bytes)
+        Ok(bytes + block.len() as u64)
     }
 
     /// Merges the upper levels of a family into its last level. Returns `false` if `proceed` ended the work early.

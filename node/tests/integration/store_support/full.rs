@@ -237,3 +237,21 @@ pub(crate) fn with_growing_compaction() {
         assert_eq!(stored.as_deref(), Some(&value[..]));
     }
 }
+
+/// The upper levels are not compressed, so the disk has no space for a copy of them.
+pub(crate) fn with_compressible_values() {
+    let disk = Small::new(500);
+    let store = open(Engine::Fjall, &disk.path().join("store"), RESERVED).unwrap();
+    let value = vec![7; 100 << 10];
+    let write = |n| store.apply(&[put(Family::Data, spread_key(n), &value)]);
+    (0..1000).for_each(|n| write(n).unwrap());
+    let extra = disk.path().join("ballast");
+    ballast(&extra, (free_bytes(&disk) / MIB - 80) as usize);
+    assert!(matches!(write(1000), Err(StoreError::Full { .. })));
+    // A compaction that has started earlier can still hold its claim.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while let Err(error) = store.reclaim(&mut || true) {
+        assert!(Instant::now() < deadline, "{error}");
+    }
+    write(1000).expect("the compression has made room");
+}
