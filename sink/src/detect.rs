@@ -99,7 +99,7 @@ pub(crate) async fn run(
     let mut saved = read_position(client, source, rule).await?;
     if saved.is_none() {
         // The restore's own writes must not be counted, and it may bring the position back.
-        restores.finished().await;
+        restores.finished_unless_merging().await;
         saved = read_position(client, source, rule).await?;
     }
     let mut last = saved.clone().map(|value| Restart {

@@ -193,7 +193,7 @@ async fn feed(
     };
     report(&saved);
     if saved.is_initial() {
-        restores.finished().await;
+        restores.finished_unless_merging().await;
     }
     let mut follower = source.follow(client, start);
     let mut page = match follower.next().await {
@@ -290,7 +290,8 @@ async fn mark_restore(
 ) -> anyhow::Result<bool> {
     let finished = restores.finished().await.context(
         "the keyspace was restored, but the sink cannot confirm that the restore has finished, so \
-         it did not commit: give its user the `status` permission, and start it again",
+         it did not commit: finish the restore if it was abandoned, or give the sink's user the \
+         `status` permission, and start the sink again",
     )?;
     source.health.log(&format!(
         "the keyspace was restored to {}, so the table continues with the existing rows",

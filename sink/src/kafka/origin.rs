@@ -51,7 +51,8 @@ impl Kafka {
                 Err(error) if is_restored(&error) && restore.is_none() => bail!(
                     "the topic contains rows from before a restore of the keyspace, and the sink \
                      cannot confirm that the restore has finished, so it did not change the topic: \
-                     give its user the `status` permission, and start it again"
+                     finish the restore if it was abandoned, or give the sink's user the `status` \
+                     permission, and start the sink again"
                 ),
                 Err(error) if is_too_old(&error) => {}
                 outcome => outcome.context("cannot check where the topic's rows come from")?,

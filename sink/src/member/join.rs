@@ -24,39 +24,46 @@ pub(super) async fn join(
 ) -> anyhow::Result<Option<Restore>> {
     let (health, since_ms) = (&source.health, reads_since_ms(client, source).await);
     let (is_missing, continues) = (since_ms.is_none(), since_ms.filter(|_| !is_outdated));
+    let starts_now = is_missing && !membership.starts_with_rows;
     let restore = match continues {
         Some(since_ms) => restores.before(since_ms).await,
+        None if starts_now => restores.finished_unless_merging().await,
         None => restores.finished().await,
     };
     if membership.starts_with_rows && continues.is_none() {
         destination.check_origin(restore).await?;
     }
-    let outcome = match restore.filter(|_| continues.is_none()) {
-        None => create(client, source, membership, None).await,
+    let start = match restore.filter(|_| continues.is_none()) {
+        // If the sink has waited, the restore was abandoned, and the writes in the meantime are ordinary changes.
+        None => restores
+            .waited_since
+            .filter(|_| starts_now)
+            .map(Start::Time),
         Some(restore) => {
             health.log(&format!(
                 "the keyspace was restored to {}, so the consumer starts again",
                 format_time(restore.to_ms)
             ));
             destination.announce(restore).await?;
-            let start = match membership.starts_with_rows {
+            Some(match membership.starts_with_rows {
                 true => Start::Rows,
                 false => Start::Time(restore.end()),
-            };
-            match restart(client, source, membership, start, is_missing).await {
-                // A destination that keeps a copy must never skip the rows.
-                Err(error)
-                    if error.reason() == "CURSOR_TOO_OLD" && !membership.starts_with_rows =>
-                {
-                    health.log(
-                        "the change history does not reach back to the restore, so the consumer \
-                         starts now",
-                    );
-                    restart(client, source, membership, Start::Now, is_missing).await
-                }
-                outcome => outcome,
-            }
+            })
         }
+    };
+    let outcome = match start {
+        None => create(client, source, membership, None).await,
+        Some(start) => match restart(client, source, membership, start, is_missing).await {
+            // A destination that keeps a copy must never skip the rows.
+            Err(error) if error.reason() == "CURSOR_TOO_OLD" && !membership.starts_with_rows => {
+                health.log(
+                    "the change history does not reach back to the restore, so the consumer \
+                     starts now",
+                );
+                restart(client, source, membership, Start::Now, is_missing).await
+            }
+            outcome => outcome,
+        },
     };
     match outcome {
         Err(error) if error.reason() == "CONSUMER_EXISTS" => bail!(

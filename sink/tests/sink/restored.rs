@@ -120,3 +120,38 @@ async fn a_sink_with_a_valid_position_keeps_its_backlog_through_a_restore() {
         "{events:?}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_sink_misses_no_write_during_a_merge_or_an_abandoned_restore() {
+    let world = World::start(false).await;
+    let receiver = Receiver::start(|_, _| status("204 No Content"));
+    fs::write(world.folder.path().join("mails.secret"), SECRET).unwrap();
+    let admin = Admin::connect(&world.url, Duration::from_secs(20));
+    let admin = admin.await.unwrap();
+    for (name, is_merge, state) in [
+        ("abandoned", false, "waiting for the restore"),
+        ("merged", true, "sink merged: reading changes"),
+    ] {
+        let restore = KeyspaceRestore {
+            id: 0xab,
+            cluster: "branch".to_owned(),
+            keyspace: "profiles".to_owned(),
+            is_merge,
+            ..KeyspaceRestore::default()
+        };
+        let record = || admin.record_restore("profiles", &restore, false);
+        until("the record", async || record().await.is_ok()).await;
+        let _running = world.run(&format!(
+            "[[sink]]\nname = '{name}'\nto = 'http://{}/'\nsecret_file = 'mails.secret'\n\
+             from = {{ keyspace = 'profiles', key_prefix = 'new/' }}",
+            receiver.address
+        ));
+        world.says(state).await;
+        world.put("new/1", name).await;
+        if !is_merge {
+            admin.abandon_restore("profiles", &restore).await.unwrap();
+        }
+        let has_arrived = async || receiver.events("/").iter().any(|it| it["data"] == name);
+        until(name, has_arrived).await;
+    }
+}

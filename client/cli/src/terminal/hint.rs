@@ -437,13 +437,8 @@ fn of_session(reason: &str, after: &str) -> Option<String> {
 
 /// The next step after a signal stopped a command.
 pub(crate) fn after_signal(applied: Applied, doing: &str) -> Option<String> {
-    match applied {
-        Applied::Maybe => Some(read_first()),
-        Applied::No => Some(format!(
-            "run the same command again: {}",
-            why_rerun_is_safe(doing)?
-        )),
-    }
+    let rerun = why_rerun_is_safe(doing).map(|why| format!("run the same command again: {why}"));
+    rerun.or_else(|| (applied == Applied::Maybe).then(read_first))
 }
 
 fn read_first() -> String {

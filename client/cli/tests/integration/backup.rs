@@ -291,7 +291,10 @@ fn a_restore_into_a_keyspace_with_rows_is_a_merge_and_an_unfinished_one_can_be_a
     away.ok(&["backup", "restore", &backup, "profiles", "stock"]);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let admin = runtime
-        .block_on(Admin::connect(&away.endpoints[0], PATIENCE))
+        .block_on(Admin::connect(
+            &format!("http://{}", away.endpoints[0]),
+            PATIENCE,
+        ))
         .unwrap();
     let merges = || {
         let keyspaces = runtime.block_on(admin.topology()).unwrap().keyspaces;
