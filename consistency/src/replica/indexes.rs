@@ -228,8 +228,10 @@ impl Replica {
         before: IndexedValue,
         record: Option<&Record>,
     ) {
-        if record.is_some() {
+        if let Some(stored) = record {
             self.split_runs(row.as_bytes(), record);
+            let (now, queue_max) = (turn.now.monotonic, self.batches.caps.spread_queue);
+            self.eventual.note_row_changed(row, stored, now, queue_max);
         }
         let after = self.indexes.value_of(row, record);
         if before.0.is_none() && after.0.is_none() {

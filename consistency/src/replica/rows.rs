@@ -93,9 +93,6 @@ impl Replica {
             self.note_deleted(row.shard(), since);
         }
         if before.as_ref() != Some(&joined) {
-            let now = turn.now.monotonic;
-            self.eventual
-                .note_row_changed(row, &joined, now, self.batches.caps.spread_queue);
             let indexed = self.indexes.value_of(row, before.as_ref());
             #[cfg(feature = "mutants")]
             let indexed = self.mutate_copied_value(indexed, row, &joined);

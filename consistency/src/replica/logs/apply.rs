@@ -266,13 +266,6 @@ impl Replica {
             self.note_deleted(change.row.shard(), since);
         }
         if changed || record.chosen > chosen {
-            let now = turn.now.monotonic;
-            self.eventual.note_row_changed(
-                &change.row,
-                &record,
-                now,
-                self.batches.caps.spread_queue,
-            );
             self.store_row(turn, &change.row, indexed, Some(&record));
         }
     }

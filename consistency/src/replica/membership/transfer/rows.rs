@@ -313,7 +313,8 @@ impl Replica {
             && !self.rules.broken(Mutant::AppliedBehindCopy)
     }
 
-    /// Ends the copy in progress if log entries have delivered everything that it would bring.
+    /// Ends the copy in progress if log entries have delivered everything that it would bring. The pages can name entries that were lost
+    /// with their sender's disk. No peer offers those, but their writer's closed timestamp passes them.
     pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
         // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Without that watermark,
         // the replica would never start voting.
@@ -321,7 +322,10 @@ impl Replica {
             && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(turn, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
-            let reached = |(origin, (seq, _)): (&Origin, &(Seq, Hlc))| held.has(*origin, *seq);
+            let reached = |(origin, (seq, hlc)): (&Origin, &(Seq, Hlc))| {
+                let is_passed = || self.resolved_in(shard, held, &[origin.node]) >= *hlc;
+                held.has(*origin, *seq) || (origin.node != self.me.node && is_passed())
+            };
             held.copy.as_ref().is_some_and(|it| {
                 it.ends.iter().all(reached)
                     && !(awaits_pages && it.retired > held.watermarks.retired)
