@@ -285,9 +285,16 @@ impl Settings {
         self.narrow_lost_us.is_some()
     }
 
-    /// Has enough clients that each region keeps trying, and slows them down so that they rarely contend.
+    /// Has enough clients that each region keeps trying, and slows them down so that they rarely contend. No coordinator stalls or stops,
+    /// because its node would not be available, and the progress check would not know that.
     pub(in crate::sim) fn for_outage(self) -> Settings {
+        let faults = Faults {
+            stall: 0,
+            abandon: 0,
+            ..self.faults
+        };
         Settings {
+            faults,
             clients: 6,
             think_us: 1_000_000,
             is_hurried: false,

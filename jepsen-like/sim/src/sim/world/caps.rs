@@ -1,4 +1,6 @@
 //! Restores the caps that reject or drop requests. The final checks send many requests at once, and need an answer to each.
+//!
+//! They also have the usual deadline, which pulls of one entry per round trip would exceed after a burst of reordered entries.
 
 use hansa_consistency::replica::BatchSizes;
 use hansa_consistency::unstable::Event;
@@ -6,9 +8,10 @@ use hansa_consistency::unstable::Event;
 use super::World;
 
 impl World {
-    /// Gives these caps their defaults, at the running nodes and for later restarts. No duplicate of a forwarded request may be in
+    /// Gives these caps and the size of pulls their defaults, at the running nodes and for later restarts. No duplicate of a forwarded request may be in
     /// flight, because a node that has evicted the request would serve it again.
     pub(in crate::sim) fn restore_request_caps(&mut self) {
+        self.sizes.batches.pull_bytes = BatchSizes::default().pull_bytes;
         let (caps, defaults) = (&mut self.sizes.batches.caps, BatchSizes::default().caps);
         caps.open_requests = defaults.open_requests;
         caps.row_queue = defaults.row_queue;
