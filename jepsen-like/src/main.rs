@@ -8,7 +8,7 @@ use hansa_jepsen::commands;
 use hansa_jepsen_check::commands::exit_code;
 #[cfg(feature = "mutants")]
 use hansa_jepsen_sim::args::MutantsArgs;
-use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SimArgs};
+use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SearchArgs, SimArgs};
 
 #[derive(Parser)]
 #[command(version, about = ABOUT, after_help = EXAMPLES)]
@@ -56,6 +56,8 @@ Exit codes:
 enum Command {
     /// Run the core in the deterministic simulator and check the histories.
     Sim(SimArgs),
+    /// Simulate unused seeds of every focus and shape at idle priority, and print each failure with its replay command.
+    Search(SearchArgs),
     /// Simulate every combination of workload, consistency level and fault.
     ///
     /// Exits with code 1 if a run fails, or if a rare code path in the core was never reached.
@@ -228,6 +230,7 @@ fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Resul
 fn run(args: Args) -> anyhow::Result<bool> {
     match args.command {
         Command::Sim(args) => args.run(),
+        Command::Search(args) => args.run(),
         Command::Matrix(args) => args.run(),
         Command::Run(args) => commands::run::run(args),
         Command::Soak(args) => commands::run::soak(args),

@@ -1,6 +1,8 @@
 //! Runs independent jobs on all cores, and returns their results in order.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Runs seeds on as many threads as there are cores; results come in order of the seeds.
 pub fn in_parallel<T: Send + 'static>(
@@ -20,11 +22,12 @@ pub fn in_order<T: Send + 'static>(
 ) -> impl Iterator<Item = T> {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let (sender, receiver) = std::sync::mpsc::sync_channel(64);
-    for thread in 0..threads {
-        let (sender, make) = (sender.clone(), make.clone());
-        let places = (0..count).skip(thread).step_by(threads);
+    let started = Arc::new(AtomicU64::new(0));
+    for _ in 0..threads {
+        let (sender, make, started) = (sender.clone(), make.clone(), Arc::clone(&started));
         std::thread::spawn(move || {
-            for place in places {
+            let places = std::iter::repeat_with(|| started.fetch_add(1, Ordering::Relaxed));
+            for place in places.take_while(|it| *it < count) {
                 if sender.send((place, make(place))).is_err() {
                     return;
                 }

@@ -2,10 +2,10 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use hansa_jepsen_check::nemesis::Nemesis;
 use hansa_jepsen_check::workload::{Levels, Workload};
 
@@ -132,6 +132,43 @@ impl PlannedArgs {
             #[cfg(not(feature = "mutants"))]
             mutant: None,
         })
+    }
+}
+
+/// Options of the `search` command.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("extent").required(true).multiple(true))]
+pub struct SearchArgs {
+    /// Stop after this many minutes.
+    #[arg(long, group = "extent", value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: Option<u32>,
+    /// Stop after this many seeds. Each seed runs once with every focus, and twice without a focus.
+    #[arg(long, group = "extent", value_parser = clap::value_parser!(u32).range(1..))]
+    seeds: Option<u32>,
+    /// First seed (default: the Unix time in milliseconds, which no earlier search has reached).
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..1 << 63))]
+    seed: Option<u64>,
+    /// Repeat the runs that have ever failed, instead of searching.
+    #[arg(long, group = "extent", conflicts_with_all = ["minutes", "seeds", "seed"])]
+    failed: bool,
+}
+
+impl SearchArgs {
+    /// Runs the search and returns whether all checks passed.
+    ///
+    /// # Errors
+    /// Fails if the list of failed seeds is invalid, or the clock is before 1970.
+    pub fn run(self) -> anyhow::Result<bool> {
+        if self.failed {
+            return commands::search::repeat_failed();
+        }
+        let first = match self.seed {
+            Some(seed) => seed,
+            None => SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
+        };
+        let seeds = self.seeds.unwrap_or(u32::MAX).into();
+        let time = self.minutes.map(|it| Duration::from_secs(60) * it);
+        Ok(commands::search::search(first, seeds, time))
     }
 }
 

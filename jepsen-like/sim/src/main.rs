@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use hansa_jepsen_check::commands::exit_code;
 #[cfg(feature = "mutants")]
 use hansa_jepsen_sim::args::MutantsArgs;
-use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SimArgs};
+use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SearchArgs, SimArgs};
 
 #[derive(Parser)]
 #[command(name = "hansa-sim", version, about = ABOUT, after_help = EXAMPLES)]
@@ -21,6 +21,7 @@ const EXAMPLES: &str = "\
 Examples:
   hansa-sim sim --seeds 20            Simulate 20 seeds with random faults
   hansa-sim sim --seed 42             Simulate one seed and show its details
+  hansa-sim search --minutes 30       Search unused seeds for failures
   hansa-sim matrix                    Simulate every workload, level and fault
   hansa-sim model --schedules 100000  Test the protocol models
 
@@ -33,6 +34,8 @@ Exit codes:
 enum Command {
     /// Run the core in the deterministic simulator and check the histories.
     Sim(SimArgs),
+    /// Simulate unused seeds of every focus and shape at idle priority, and print each failure with its replay command.
+    Search(SearchArgs),
     /// Simulate every combination of workload, consistency level and fault.
     ///
     /// Exits with code 1 if a run fails, or if a rare code path in the core was never reached.
@@ -47,6 +50,7 @@ enum Command {
 fn main() -> ExitCode {
     let result = match Args::parse().command {
         Command::Sim(args) => args.run(),
+        Command::Search(args) => args.run(),
         Command::Matrix(args) => args.run(),
         Command::Model(args) => Ok(args.run()),
         #[cfg(feature = "mutants")]

@@ -3,7 +3,6 @@
 //! To add a gate, add a [`Gate`] to [`GATES`]. A gate may write only to the target directory and to temporary directories.
 
 use std::ffi::OsStr;
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 
@@ -76,8 +75,8 @@ const fn gate(name: &'static str, lane: Lane, action: GateAction) -> Gate {
 
 /// All gates, in order.
 ///
-/// The builds after `sink-build` often use only one core, so some gates wait for that time. In the idle lane, the checks come before the
-/// sampled searches. The release check ends with the gates that replace the binaries.
+/// The builds after `sink-build` often use only one core, so some gates wait for that time. The release check ends
+/// with the gates that replace the binaries.
 pub(super) const GATES: &[Gate] = &[
     gate("build", Build, Call(build)),
     gate("test", Tests, Call(test)),
@@ -121,7 +120,8 @@ pub(super) const GATES: &[Gate] = &[
     gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
-    gate("mutants", Idle, Call(mutants)),
+    gate("new-seeds", Release, Harness(NEW_SEEDS)),
+    gate("mutants", Release, Call(mutants)),
     gate("node-mutants", Release, Call(node_mutants)),
     gate("alarms", Release, Call(alarms)),
 ];
@@ -131,10 +131,10 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the tests in a build without mutants",
     "the longest tests at their full size",
     "the mutant tests of the canaries, the harness and the node",
-    "the mutants outside the sample, and the mutants on real processes",
+    "the search for mutants with the models, the simulator and real processes",
     "the benchmark tests, and the checkers on very long histories",
     "the commands on the pages about the harness and the benchmarks",
-    "the other seeds of the simulator, and the other schedules of the models",
+    "500 new seeds of each focus of the simulator, and the other schedules of the models",
     "the site run with 20 sites",
     "the transaction run with random steps and restored times",
     "the index run with random steps",
@@ -250,6 +250,8 @@ const SINK_WITHOUT_DELTA: &[&str] = &[
 ];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
+const NEW_SEEDS: &[&str] = &["search", "--seeds", "500"];
+
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
 /// A commit runs one of these groups of gates. The most expensive group bounds the time of CI, so only the cheap runs have company.
@@ -285,13 +287,6 @@ const SINK_PARTS: u32 = 12;
 const PYTHON_PARTS: u32 = 3;
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 32;
-/// A commit searches for one of this many parts of the mutants without a script, which is about three mutants.
-const MUTANT_PARTS: u32 = 32;
-/// The most simulated runs per mutant in a sample. A run takes about a second of CPU time.
-const SAMPLE_RUNS: &str = "40";
-/// The CPU time of a sample, in seconds, after which the kernel sends `SIGXCPU`. A mutant may prevent a simulated run from ending.
-const SAMPLE_LIMIT: &str = "--cpu=45:55";
-const SIGXCPU: i32 = 24;
 
 /// The fixed steps of the feature run.
 const FEATURES: &[&str] = &[
@@ -615,11 +610,12 @@ fn run_optimized(
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if scope == Scope::Full { "120" } else { "12" };
+    let seeds = if scope == Scope::Full { "120" } else { "66" };
     // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
     let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
     Ok(succeeds(harness(root).args(["sim", "--seeds", seeds]))?
-        && succeeds(harness(root).args(moving))?)
+        && succeeds(harness(root).args(moving))?
+        && succeeds(harness(root).args(["search", "--failed"]))?)
 }
 
 fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
@@ -673,30 +669,8 @@ fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 }
 
 /// Searches for the core's mutants with the models and the simulator.
-fn mutants(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let Scope::Commit(rotation) = scope else {
-        return Ok(build_all_mutants(root)? && succeeds(harness(root).arg("mutants"))?);
-    };
-    // The harness lacks the command if a plain `cargo test` built it last. A build here would replace the binaries that other lanes run.
-    let mut probe = harness(root);
-    probe.args(["mutants", "--help"]);
-    let has_mutants = succeeds(probe.stdout(Stdio::null()).stderr(Stdio::null()))?;
-    if !has_mutants {
-        eprintln!(
-            "xtask: hansa-jepsen was built without mutants: run `cargo xtask ci --only build mutants`"
-        );
-        return Ok(false);
-    }
-    let mut command = Command::new("prlimit");
-    command.current_dir(root).args([SAMPLE_LIMIT, "--core=0"]);
-    command.arg(binary(root, "hansa-jepsen"));
-    command.args(["mutants", "--budget", SAMPLE_RUNS, "--sample"]);
-    let status = status(command.arg(rotation.part(MUTANT_PARTS)))?;
-    let is_cut_short = status.signal() == Some(SIGXCPU);
-    if is_cut_short {
-        println!("not run: the rest of the sample of mutants: its CPU time is used up");
-    }
-    Ok(status.success() || is_cut_short)
+fn mutants(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    Ok(build_all_mutants(root)? && succeeds(harness(root).arg("mutants"))?)
 }
 
 /// Searches for the node's mutants, and for some of the core's mutants, on real processes.

@@ -1,4 +1,4 @@
-//! Selects the samples of the gates, the matrix and the mutants, so that different commits test different parts.
+//! Selects the samples of the gates and the matrix, so that different commits test different parts.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,0 +1,169 @@
+//! `search`: simulates unused seeds of every focus and shape, or the seeds that have ever failed.
+
+use std::process::{self, Command};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use clap::{Parser, ValueEnum as _};
+use hansa_jepsen_check::parallel;
+use hansa_jepsen_check::random::Random;
+
+use super::{Seeds, Series, WITH_READERS, print_violations, run_without_mutant};
+use crate::sim::focus::Focus;
+use crate::sim::profile::Shape;
+use crate::sim::quiet_panics;
+
+const FAILED_SEEDS: &str = include_str!("../../failed-seeds.txt");
+
+/// The time between two lines of progress.
+const PROGRESS_EVERY: Duration = Duration::from_secs(60);
+
+/// The options of one run.
+#[derive(Parser, Clone, Copy, PartialEq, Eq, Debug)]
+#[command(no_binary_name = true)]
+struct Case {
+    #[arg(long)]
+    seed: u64,
+    #[arg(long)]
+    shape: Option<Shape>,
+    #[arg(long)]
+    focus: Option<Focus>,
+    #[arg(long)]
+    readers: bool,
+}
+
+impl Case {
+    /// The runs of a seed: one with each focus, one with the shape that the seed selects, and one with the next shape in turn.
+    fn all_of(seed: u64) -> Vec<Case> {
+        let shapes = Shape::value_variants();
+        let in_turn = shapes[(seed % shapes.len() as u64) as usize];
+        let focused = Focus::value_variants().iter().map(|it| (None, Some(*it)));
+        // Profiles depend on the remainders of the seed, so the readers must not.
+        let mut random = Random::new(seed);
+        let case = |(shape, focus): (Option<Shape>, Option<Focus>)| Case {
+            seed,
+            shape,
+            focus,
+            readers: random.below(WITH_READERS) == 0 && focus.is_none_or(Focus::suits_readers),
+        };
+        let unfocused = [(None, None), (Some(in_turn), None)];
+        focused.chain(unfocused).map(case).collect()
+    }
+
+    fn series(self) -> Series {
+        let seeds = Seeds {
+            first: self.seed,
+            count: 1,
+            shape: self.shape,
+            readers: self.readers,
+            #[cfg(feature = "mutants")]
+            mutant: None,
+        };
+        let focus = self.focus;
+        Series { seeds, focus }
+    }
+}
+
+fn failed_cases() -> anyhow::Result<Vec<Case>> {
+    let lines = FAILED_SEEDS.lines();
+    let parse = |line: &str| {
+        let case = Case::try_parse_from(line.split_whitespace());
+        case.with_context(|| format!("invalid line `{line}` in failed-seeds.txt"))
+    };
+    lines
+        .filter(|it| !it.is_empty() && !it.starts_with('#'))
+        .map(parse)
+        .collect()
+}
+
+/// Repeats the runs that have ever failed. Returns whether all pass now.
+pub(crate) fn repeat_failed() -> anyhow::Result<bool> {
+    let cases = failed_cases()?;
+    let count = cases.len() as u64;
+    Ok(run_cases(count, move |at| cases[at as usize], None))
+}
+
+/// Runs the cases of at most `seeds` seeds from `first` on, for at most `time`. Returns whether all pass.
+pub(crate) fn search(first: u64, seeds: u64, time: Option<Duration>) -> bool {
+    lower_priority();
+    println!("searching from seed {first}");
+    let per_seed = Case::all_of(first).len() as u64;
+    let case = move |at: u64| Case::all_of(first + at / per_seed)[(at % per_seed) as usize];
+    run_cases(seeds.saturating_mul(per_seed), case, time)
+}
+
+/// Lets this thread, and the threads that it starts, run only when the CPU is idle.
+fn lower_priority() {
+    let mut command = Command::new("chrt");
+    command.args(["--idle", "--pid", "0", &process::id().to_string()]);
+    if !command.status().is_ok_and(|it| it.success()) {
+        eprintln!(
+            "warning: running at normal priority, because `chrt` from util-linux is missing or has failed"
+        );
+    }
+}
+
+fn run_cases(
+    count: u64,
+    case_at: impl Fn(u64) -> Case + Clone + Send + 'static,
+    time: Option<Duration>,
+) -> bool {
+    quiet_panics();
+    let begun = Instant::now();
+    let outcomes = parallel::in_order(count, move |at| {
+        let case = case_at(at);
+        let (run, _) = run_without_mutant(case.seed, case.shape, case.focus, case.readers);
+        (case, (!run.violations.is_empty()).then_some(run))
+    });
+    let (mut runs, mut failures, mut reported) = (0, 0, begun);
+    let mut summary = String::new();
+    for (case, failed) in outcomes {
+        if let Some(run) = &failed {
+            print_violations(run, &case.series());
+        }
+        (runs, failures) = (runs + 1, failures + u64::from(failed.is_some()));
+        summary = format!(
+            "{failures} of {runs} runs violated a property in {} s; the last seed was {}",
+            begun.elapsed().as_secs(),
+            case.seed
+        );
+        if time.is_some_and(|it| begun.elapsed() >= it) {
+            break;
+        }
+        if reported.elapsed() >= PROGRESS_EVERY {
+            println!("so far, {summary}");
+            reported = Instant::now();
+        }
+    }
+    println!("{summary}");
+    failures == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_reaches_every_focus_with_each_seed_and_every_shape_in_turn() {
+        let shapes = Shape::value_variants();
+        let seeds = 1000..1000 + shapes.len() as u64;
+        let cases: Vec<Case> = seeds.flat_map(Case::all_of).collect();
+        for focus in Focus::value_variants() {
+            let runs = cases.iter().filter(|it| it.focus == Some(*focus));
+            assert_eq!(runs.count(), shapes.len(), "{focus:?}");
+        }
+        for shape in shapes {
+            assert!(cases.iter().any(|it| it.shape == Some(*shape)), "{shape:?}");
+        }
+        assert!(cases.iter().any(|it| it.readers));
+    }
+
+    #[test]
+    fn search_reads_the_options_that_a_failure_prints() {
+        assert!(!failed_cases().unwrap().is_empty());
+        for case in (1..20).flat_map(Case::all_of) {
+            let line = format!("--seed {}{}", case.seed, case.series().options());
+            assert_eq!(Case::try_parse_from(line.split(' ')).unwrap(), case);
+        }
+    }
+}
