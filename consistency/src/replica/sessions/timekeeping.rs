@@ -20,6 +20,11 @@ use crate::replica::{Replica, Timer};
 const WALL_LEAD_PRECISION_MS: u64 = 50;
 
 impl Replica {
+    /// About the time that the next step will use. It can be far from the wall clock in `now`.
+    pub(crate) fn predicted_time(&self, now: Now) -> Now {
+        time::at(now.monotonic, self.time.present_ms())
+    }
+
     /// Determines the time of a step, and whether established time has jumped ahead. A peer's clock report is processed first. Otherwise,
     /// a wrong local clock could cause this node to reject the heartbeat that would correct it.
     pub(crate) fn time_of(&mut self, now: Now, event: &Event) -> (Now, bool) {

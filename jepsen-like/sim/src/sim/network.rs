@@ -134,6 +134,10 @@ impl Network {
         self.weather.loss + loss <= LOSS_MAX
     }
 
+    pub(super) fn set_weather(&mut self, weather: Weather) {
+        self.weather = weather;
+    }
+
     /// Stops the background loss, duplication and reordering.
     pub fn calm(&mut self) {
         self.weather = Weather::default();

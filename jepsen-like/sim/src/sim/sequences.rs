@@ -100,7 +100,13 @@ impl Sequence {
     pub(super) fn play(self, world: &mut World, seed: u64) -> Checked {
         world.run_until(STARTUP_US);
         let driver = &mut Driver::new(world, seed);
+        // The first configuration needs a ballot in which no message to or from any node is lost.
+        driver.world.network.calm();
         driver.await_first_configuration()?;
+        driver
+            .world
+            .network
+            .set_weather(driver.world.profile.weather);
         match self {
             Sequence::Mixing => mixing::play(driver),
             Sequence::Rollback => rollback::play(driver),
