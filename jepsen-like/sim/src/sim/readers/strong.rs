@@ -1,7 +1,7 @@
 //! Change stream readers at level `strong`, and their properties:
 //!
 //! - R8: a row's versions only increase, unless `again` is set, the change history is too short to know, or tombstones
-//!   were collected.
+//!   were collected. The last version can repeat after a disk loss, which can take the only entry that shows its delivery.
 //! - R9: a row is delivered only if some version of it was chosen, or if the change is the write of a transaction.
 //!   Invariant T1 checks that such a write is committed.
 //! - R10: every acknowledged strong write, or a newer version of its row, is delivered.
@@ -115,7 +115,9 @@ impl StrongReader {
             let version = stamp(&change.etag, true).unwrap_or_default();
             raise(&mut self.newest, row, &version);
             let before = self.last.insert(row.clone(), version.clone());
-            if before.is_some_and(|it| it >= version) && !is_inexact && !world.forgets {
+            let may_repeat = || world.nodes.values().any(|it| it.lost_data);
+            let is_out_of_order = |it: Bytes| it > version || (it == version && !may_repeat());
+            if before.is_some_and(is_out_of_order) && !is_inexact && !world.forgets {
                 let text = format!("R8: node {} tells {change:?} after a newer one", node.id.0);
                 self.violations.push(text);
             }
