@@ -10,7 +10,6 @@ use std::time::Instant;
 
 use clap::ValueEnum;
 use hansa_consistency::effect::Note;
-use hansa_consistency::mutants::Rules;
 use hansa_jepsen_check::commands::invocation;
 use hansa_jepsen_check::history::{Level, Status};
 use hansa_jepsen_check::parallel;
@@ -269,7 +268,7 @@ fn run_without_mutant(
     focus: Option<Focus>,
     readers: bool,
 ) -> (Run, Reports) {
-    sim::run_with_report(seed, Rules::default(), shape, focus, |profile| {
+    sim::run_with_upgrades(seed, shape, focus, |profile| {
         if readers {
             profile.add_readers();
         }

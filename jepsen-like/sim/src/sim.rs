@@ -129,7 +129,7 @@ use focus::{Focus, Setup};
 use profile::{Profile, Shape};
 use scenario::Scenario;
 use sizes::Sizes;
-use world::World;
+use world::{Upgrade, World};
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a released path")]
@@ -231,12 +231,36 @@ pub fn run_with_report(
     focus: Option<Focus>,
     adjust: impl Fn(&mut Profile),
 ) -> (Run, Reports) {
+    run_setup(seed, rules, focus, setup_of(seed, shape, focus, adjust))
+}
+
+/// Like [`run_with_report`] without a mutant, but some seeds start in an older stored format. The searches for mutants and the tests with
+/// chosen seeds need the rules of the newest format throughout.
+pub(crate) fn run_with_upgrades(
+    seed: u64,
+    shape: Option<Shape>,
+    focus: Option<Focus>,
+    adjust: impl Fn(&mut Profile),
+) -> (Run, Reports) {
+    let mut setup = setup_of(seed, shape, focus, adjust);
+    if focus.is_none_or(Focus::suits_upgrades) {
+        setup.upgrade = Upgrade::draw(seed, &setup.profile);
+    }
+    run_setup(seed, Rules::default(), focus, setup)
+}
+
+fn setup_of(
+    seed: u64,
+    shape: Option<Shape>,
+    focus: Option<Focus>,
+    adjust: impl Fn(&mut Profile),
+) -> Setup {
     let mut setup = match focus {
         Some(focus) => focus.setup(seed, shape),
         None => Setup::from(Profile::of(seed, shape)),
     };
     adjust(&mut setup.profile);
-    run_setup(seed, rules, focus, setup)
+    setup
 }
 
 /// Runs one seed with a finished setup.
@@ -308,6 +332,7 @@ fn simulate_with_report(
         setup.indexes,
         &setup.outage,
     );
+    world.upgrade = setup.upgrade;
     if setup.interrupts {
         world.allow_interruptions(seed);
     }

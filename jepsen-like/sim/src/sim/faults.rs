@@ -270,9 +270,10 @@ impl World {
             return Some(todo);
         }
         let id = match &todo {
-            Scheduled::Arrive(node, _) | Scheduled::Ask(node, ..) | Scheduled::Link(node, ..) => {
-                *node
-            }
+            Scheduled::Arrive(node, _)
+            | Scheduled::Ask(node, ..)
+            | Scheduled::Link(node, ..)
+            | Scheduled::Switch(node) => *node,
             Scheduled::Release(node, life, _)
             | Scheduled::Task(node, life, _)
             | Scheduled::Host(node, life, _)

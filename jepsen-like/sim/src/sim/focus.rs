@@ -19,6 +19,7 @@ use super::sequences::{self, Sequence};
 use super::session_shapes;
 use super::sizes::Sizes;
 use super::transactions;
+use super::world::Upgrade;
 
 /// The behavior that a run concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,6 +83,8 @@ pub struct Setup {
     pub(super) transactions: Option<transactions::Settings>,
     /// `None` if the run has no indexes.
     pub(super) indexes: Option<indexes::Settings>,
+    /// `None` if the nodes do not switch their stored format while they run.
+    pub(super) upgrade: Option<Upgrade>,
 }
 
 impl From<Profile> for Setup {
@@ -95,6 +98,7 @@ impl From<Profile> for Setup {
             sequence: None,
             transactions: None,
             indexes: None,
+            upgrade: None,
         }
     }
 }
@@ -194,6 +198,11 @@ impl Focus {
                     | Focus::Sequences
                     | Focus::Sites
             )
+    }
+
+    /// Whether the runs may start in an older stored format. The others test guarantees that need the newest format throughout.
+    pub(crate) fn suits_upgrades(self) -> bool {
+        !matches!(self, Focus::Outages | Focus::Sequences | Focus::Sites)
     }
 
     /// Sets up the run of a seed.

@@ -15,6 +15,7 @@
 //! - `moves.rs`: changes the topology, which causes rebalancing.
 //! - `discard.rs`: limits a loss to some of a node's shards.
 //! - `evictions.rs`: evicts a region and handles its return.
+//! - `upgrade.rs`: switches the stored format.
 //! - `end.rs`: tests for convergence and records the final state.
 
 use std::cmp::Reverse;
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{FORMAT_5, FORMAT_CONFIGURED};
+use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::message::Run;
@@ -77,8 +78,10 @@ mod moves;
 mod reading;
 mod scheduled;
 mod steps;
+mod upgrade;
 pub(super) use end::too_many_lost;
 pub(crate) use scheduled::Scheduled;
+pub(super) use upgrade::Upgrade;
 
 /// The maximum delay of a late duplicate message, in microseconds.
 const STRAGGLER_US_MAX: u64 = 3_000_000;
@@ -116,6 +119,8 @@ pub struct World {
     topology: Arc<Topology>,
     files: Arc<Topology>,
     moves: moves::Moves,
+    /// `None` if the nodes do not switch their format while they run.
+    pub(super) upgrade: Option<Upgrade>,
     rules: Rules,
     generator: Generator,
     processes: Vec<Process>,
@@ -265,6 +270,7 @@ impl World {
             files: topology.clone(),
             observer: Observer::new(topology.clone()),
             moves: moves::Moves::default(),
+            upgrade: None,
             topology,
             rules,
             generator: Generator::default()
@@ -400,6 +406,7 @@ impl World {
             Scheduled::Drawn(action) => self.do_drawn(action),
             Scheduled::ConfirmTime(node) => self.confirm_time(node),
             Scheduled::Restart(node) => self.restart(node),
+            Scheduled::Switch(node) => self.switch_format(node),
             // A node that is down accepts no connections.
             Scheduled::Link(_, peer, true)
                 if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
@@ -562,7 +569,7 @@ impl World {
             self.deliver(id, Event::Configuration(kept));
         }
         if now >= self.profile.upgraded_us {
-            self.deliver(id, Event::Format(FORMAT_5));
+            self.start_format(id);
         } else if self.profile.configure_us + self.profile.move_us > 0 {
             self.deliver(id, Event::Format(FORMAT_CONFIGURED));
         }

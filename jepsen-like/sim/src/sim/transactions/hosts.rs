@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
@@ -134,7 +135,8 @@ impl Transactions {
         call.deadline += node.now(world.now_us).monotonic;
         call.describe(
             inspection::topology(replica),
-            world.now_us >= self.settings.format_5_from_us,
+            world.now_us >= self.settings.format_5_from_us
+                && world.format_of(host.node) >= FORMAT_5,
         );
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {

@@ -38,6 +38,8 @@ pub(crate) enum Scheduled {
     ConfirmTime(NodeId),
     /// A node comes up again.
     Restart(NodeId),
+    /// A node switches to the newest stored format.
+    Switch(NodeId),
     /// A node learns that a link is up or down.
     Link(NodeId, NodeId, bool),
     /// The planned action with this index is due.
