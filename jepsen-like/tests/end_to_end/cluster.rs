@@ -384,7 +384,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
     };
     for (turn, node) in (1..).zip(0..3) {
         until("the format of this version is written", async || {
-            [written(&target, 0).await, written(&target, 2).await] == [Some(5); 2]
+            [written(&target, 0).await, written(&target, 2).await] == [Some(6); 2]
         })
         .await;
         becomes(&mut target, node, Program::Next).await;
