@@ -86,6 +86,8 @@ struct Sweep {
     whole: bool,
     /// Whether the sweep runs at the fastest pace, for example because an operator is waiting.
     urgent: bool,
+    /// Present in the sweep after a data loss: the number of local rows that had been repaired when it began.
+    repaired_before: Option<u64>,
     left: VecDeque<PendingComparison>,
 }
 
@@ -173,6 +175,12 @@ struct FollowerComparison {
     sketch: Option<Sketch>,
 }
 
+impl Repairs {
+    fn repaired_rows(&self) -> u64 {
+        self.pairs.values().map(|it| it.mended).sum()
+    }
+}
+
 impl Maintenance {
     /// Remembers a damaged row, so that it is fetched from a peer.
     pub(crate) fn remember_damaged(&mut self, key: &Bytes, most: usize) {
@@ -190,7 +198,18 @@ impl Replica {
         self.start_comparisons(turn);
     }
 
-    pub(crate) fn begin_sweep(&mut self, now: Duration, mend: bool, urgent: bool) {
+    /// Compares all rows after this node has lost data. Only this node sweeps, so it must pass a row from one peer on to the others. The
+    /// sweep is therefore repeated until it has repaired no local row.
+    pub(crate) fn begin_sweep_after_loss(&mut self, now: Duration) {
+        self.begin_sweep(now, true, true);
+        let repairs = &mut self.maintenance.repairs;
+        let repaired = repairs.repaired_rows();
+        if let Some(sweep) = &mut repairs.sweep {
+            sweep.repaired_before = Some(repaired);
+        }
+    }
+
+    fn begin_sweep(&mut self, now: Duration, mend: bool, urgent: bool) {
         let me = self.me.node;
         // In each pair of nodes, the one with the lower ID leads. An urgent sweep compares with all peers.
         let with = self.peers.iter().filter(|(node, _)| urgent || **node > me);
@@ -218,6 +237,7 @@ impl Replica {
         repairs.sweep = Some(Sweep {
             whole: true,
             urgent,
+            repaired_before: None,
             left,
         });
     }
@@ -228,6 +248,7 @@ impl Replica {
         let sweep = self.maintenance.repairs.sweep.get_or_insert_with(|| Sweep {
             whole: false,
             urgent: false,
+            repaired_before: None,
             left: VecDeque::new(),
         });
         let again = PendingComparison {
@@ -317,7 +338,11 @@ impl Replica {
             let due = sweep.left.iter().position(|left| left.at <= now);
             let Some(left) = due.and_then(|due| sweep.left.remove(due)) else {
                 if self.maintenance.repairs.led.is_empty() && sweep.left.is_empty() {
-                    let whole = sweep.whole;
+                    let (whole, repaired_before) = (sweep.whole, sweep.repaired_before);
+                    let repaired = self.maintenance.repairs.repaired_rows();
+                    if repaired_before.is_some_and(|it| it < repaired) {
+                        return self.begin_sweep_after_loss(now);
+                    }
                     self.maintenance.repairs.sweep = None;
                     if whole {
                         self.maintenance.repairs.ended_at = Some(now);

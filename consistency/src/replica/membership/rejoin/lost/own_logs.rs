@@ -103,10 +103,10 @@ impl Replica {
         self.acknowledge_region(turn);
         self.send_heartbeats_now(turn);
         self.membership.deciding.hurry();
-        // Compare all rows with the peers now. Before the loss, repair may have given one peer a row whose log entry only the lost store
-        // had. No log would bring that row to the other peers.
+        // Compare all rows with the peers now. Before the loss, repair or a copy may have given one peer a row whose log entry only the lost
+        // store had. No log would bring that row to the other peers.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
-            self.begin_sweep(turn.now.monotonic, true, true);
+            self.begin_sweep_after_loss(turn.now.monotonic);
         }
     }
 
