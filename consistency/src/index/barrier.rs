@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
+
 use super::IndexId;
 use crate::codec::Encode;
 use crate::configuration::Configuration;
@@ -18,10 +20,12 @@ use crate::port::{Damaged, Family, Reader};
 pub type CatalogReader = fn(&Configuration) -> Vec<ListedUnique>;
 
 /// A unique index in the catalog.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedUnique {
     /// The index.
     pub id: IndexId,
+    /// The start of the partition keys that the index covers.
+    pub key_prefix: Bytes,
     /// Whether its check for duplicates has yet to end.
     pub is_checking: bool,
 }
@@ -72,7 +76,7 @@ pub fn awaited_nodes(
     awaited
 }
 
-/// A row that has received a value without a transaction, although its keyspace has a unique index.
+/// A row that has received a value without a transaction, although a unique index covers it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UncheckedRow {
     /// The row's place in its keyspace's queue.

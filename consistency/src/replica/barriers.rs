@@ -16,7 +16,7 @@ use super::Replica;
 use super::indexes::is_unchecked;
 use super::shard::Shard;
 use crate::index::{BarrierReport, CatalogReader, ListedUnique};
-use crate::key::{KeyspaceId, NodeId, ShardId};
+use crate::key::{KeyspaceId, NodeId, Row, ShardId};
 use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::register::intent::IntentStep;
@@ -43,9 +43,14 @@ struct UniqueBarrier {
 }
 
 impl Barriers {
-    pub(crate) fn has_unique_index(&self, keyspace: KeyspaceId) -> bool {
-        let barrier = self.unique.get(&keyspace);
-        barrier.is_some_and(|it| !it.indexes.is_empty())
+    /// Whether a unique index covers a row. No index covers an internal row.
+    pub(crate) fn covers(&self, row: &Row) -> bool {
+        let barrier = self.unique.get(&row.shard().keyspace);
+        let has_prefix = |it: &ListedUnique| {
+            let parts = row.parts();
+            parts.is_some_and(|parts| parts.partition.starts_with(&it.key_prefix))
+        };
+        barrier.is_some_and(|it| it.indexes.iter().any(has_prefix))
     }
 
     pub(crate) fn is_strong_only(&self, keyspace: KeyspaceId) -> bool {
@@ -73,7 +78,7 @@ impl Barriers {
         let mut risen = Vec::new();
         for (keyspace, barrier) in &mut self.unique {
             let of_keyspace = listed.iter().filter(|it| it.id.keyspace == *keyspace);
-            let indexes: Vec<ListedUnique> = of_keyspace.copied().collect();
+            let indexes: Vec<ListedUnique> = of_keyspace.cloned().collect();
             let ids = |all: &[ListedUnique]| all.iter().map(|it| it.id).collect::<BTreeSet<_>>();
             if ids(&indexes) != ids(&barrier.indexes) {
                 barrier.since = version;

@@ -243,9 +243,7 @@ pub(crate) fn run_with_upgrades(
     adjust: impl Fn(&mut Profile),
 ) -> (Run, Reports) {
     let mut setup = setup_of(seed, shape, focus, adjust);
-    if focus.is_none_or(Focus::suits_upgrades) {
-        setup.upgrade = Upgrade::draw(seed, &setup.profile);
-    }
+    setup.upgrade = Upgrade::draw(seed, &setup.profile, focus);
     run_setup(seed, Rules::default(), focus, setup)
 }
 
@@ -532,6 +530,8 @@ fn finish_history(world: &mut World, seed: u64) {
         .late
         .excuse(&world.losses, &world.forgotten, &mut world.history);
     world.forgotten.renumber(&mut world.history);
+    let logged = world.replies.weak_versions();
+    world.forgotten.renumber_logged(&mut world.history, logged);
     for record in &mut world.history.records {
         record.run = "sim".into();
         record.seed = seed;

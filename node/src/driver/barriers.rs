@@ -55,6 +55,7 @@ struct StoredCatalog {
 struct StoredDefinition {
     keyspace: u16,
     number: u32,
+    key_prefix: String,
     unique: Option<StoredCheck>,
 }
 
@@ -71,8 +72,9 @@ pub(crate) fn listed_unique_indexes(configuration: &Configuration) -> Vec<Listed
     if configuration.default_levels.is_empty() {
         return Vec::new();
     }
-    let listed = |keyspace, number, is_checking| ListedUnique {
+    let listed = |keyspace, number, key_prefix: String, is_checking| ListedUnique {
         id: IndexId { keyspace, number },
+        key_prefix: key_prefix.into(),
         is_checking,
     };
     match serde_json::from_slice::<StoredSettings>(&configuration.default_levels) {
@@ -80,7 +82,12 @@ pub(crate) fn listed_unique_indexes(configuration: &Configuration) -> Vec<Listed
             .flat_map(|it| it.definitions)
             .filter_map(|it| {
                 let is_checking = it.unique?.duplicates.is_none();
-                Some(listed(KeyspaceId(it.keyspace), it.number, is_checking))
+                Some(listed(
+                    KeyspaceId(it.keyspace),
+                    it.number,
+                    it.key_prefix,
+                    is_checking,
+                ))
             })
             .collect(),
         Err(error) => {
@@ -93,7 +100,9 @@ pub(crate) fn listed_unique_indexes(configuration: &Configuration) -> Vec<Listed
             let keyspaces = (0..).map(KeyspaceId).zip(&configuration.topology.keyspaces);
             let strong_only = keyspaces.filter(|it| it.1.mixing == Mixing::StrongOnly);
             // The numbers of real indexes start at 1.
-            strong_only.map(|it| listed(it.0, 0, false)).collect()
+            strong_only
+                .map(|it| listed(it.0, 0, String::new(), false))
+                .collect()
         }
     }
 }

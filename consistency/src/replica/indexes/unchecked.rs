@@ -1,4 +1,4 @@
-//! Queues the rows that receive a value without a transaction, although their keyspace has a unique index.
+//! Queues the rows that receive a value without a transaction, although a unique index covers them.
 //!
 //! Such a value comes from a restore, from a repair, from an evicted region, or from a new node that accepted weak writes before it learned
 //! the configuration. It cannot be rejected, because it may have been acknowledged. The row is queued in the step that changes it, and the
@@ -52,15 +52,13 @@ pub(crate) fn has_unchecked_value(record: &Record) -> bool {
 }
 
 impl Replica {
-    /// Queues a row, if its keyspace has a unique index.
+    /// Queues a row if a unique index covers it. Other rows are always written without transactions, and would keep the queue from
+    /// becoming empty.
     pub(crate) fn queue_unchecked_row(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let keyspace = row.shard().keyspace;
-        if !self.barriers.has_unique_index(keyspace)
-            || row.is_internal()
-            || self.rules.broken(Mutant::UncheckedRowNotQueued)
-        {
+        if !self.barriers.covers(row) || self.rules.broken(Mutant::UncheckedRowNotQueued) {
             return;
         }
+        let keyspace = row.shard().keyspace;
         // A new queue starts at the current time, so that a late confirmation for an earlier queue removes nothing.
         let first = self.clock.tick(turn.now).0;
         let queues = &mut self.indexes.unchecked.0;

@@ -251,7 +251,7 @@ impl Replica {
         }
         // A weak write can arrive after a strong operation has brought its value. A chosen value is often logged again.
         let is_new = changed || change.chosen == Ballot::ZERO;
-        if self.barriers.has_unique_index(change.row.shard().keyspace)
+        if self.barriers.covers(&change.row)
             && is_new
             && is_unchecked(entry, change)
             && change.state.bytes().is_some()

@@ -27,8 +27,10 @@ const CATALOG: &str = "unique";
 /// Makes a node propose a catalog that lists the unique indexes of the script.
 pub(super) fn propose_catalog(cluster: &mut Cluster, node: NodeId) {
     let mut catalog = vec![CATALOG.to_owned()];
-    let ids = cluster.indexes.listed_unique();
-    catalog.extend(ids.map(|it| format!("{}.{}", it.keyspace.0, it.number)));
+    catalog.extend(cluster.indexes.listed_unique().map(|it| {
+        let prefix = String::from_utf8_lossy(&it.key_prefix);
+        format!("{}.{}.{prefix}", it.id.keyspace.0, it.id.number)
+    }));
     let change = Change::DefaultLevels(catalog.join(" ").into());
     configure::propose(cluster, node, change);
 }
@@ -37,12 +39,14 @@ pub(super) fn propose_catalog(cluster: &mut Cluster, node: NodeId) {
 pub(super) fn read_catalog(configuration: &Configuration) -> Vec<ListedUnique> {
     let text = String::from_utf8_lossy(&configuration.default_levels);
     let listed = |word: &str| {
-        let (keyspace, number) = word.split_once('.').expect("KEYSPACE.NUMBER");
+        let parts: Vec<&str> = word.splitn(3, '.').collect();
+        let [keyspace, number, prefix] = parts.try_into().expect("KEYSPACE.NUMBER.PREFIX");
         ListedUnique {
             id: IndexId {
                 keyspace: KeyspaceId(keyspace.parse().expect("a keyspace number")),
                 number: number.parse().expect("an index number"),
             },
+            key_prefix: prefix.to_owned().into(),
             is_checking: true,
         }
     };

@@ -81,9 +81,9 @@ impl Definitions {
     }
 
     /// The unique indexes that belong in the catalog.
-    pub(super) fn listed_unique(&self) -> impl Iterator<Item = IndexId> {
-        let ids = self.unique.iter().map(|it| it.index.id);
-        ids.filter(|it| self.listed_since.contains_key(it))
+    pub(super) fn listed_unique(&self) -> impl Iterator<Item = &Index> {
+        let all = self.unique.iter().map(|it| &it.index);
+        all.filter(|it| self.listed_since.contains_key(&it.id))
     }
 
     fn define(&mut self, words: &Words<'_>, topology: &Topology) {

@@ -41,7 +41,8 @@ const PAGE_ROWS: usize = 100;
 pub const SHARDS: u16 = 4;
 /// The workload itself chooses request IDs and `ack_regions`. Values never expire, because the checkers of histories do not know expiry.
 const CHANCES: Chances = Chances {
-    ttl: 100,
+    ttl: 200,
+    keeps_ttl: 150,
     staleness: 150,
     deadline: 20,
     ..Chances::NONE
@@ -278,7 +279,11 @@ fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record,
     };
     let chances = match holds(&intent.key) {
         Some(ValueType::Register) => CHANCES,
-        _ => Chances { ttl: 0, ..CHANCES },
+        _ => Chances {
+            ttl: 0,
+            keeps_ttl: 0,
+            ..CHANCES
+        },
     };
     let request = decorate(request, chances, &mut process.sdk, now_ns / 1000);
     record.request_id = request.request_id.map(id_text);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
 use hansa_consistency::replica::Retention;
 use hansa_jepsen_check::random::Random;
 
@@ -200,9 +201,12 @@ impl Focus {
             )
     }
 
-    /// Whether the runs may start in an older stored format. The others test guarantees that need the newest format throughout.
-    pub(crate) fn suits_upgrades(self) -> bool {
-        !matches!(self, Focus::Outages | Focus::Sequences | Focus::Sites)
+    /// The oldest stored format in which a run may start. Outages and sequences test guarantees that need format 5 throughout.
+    pub(crate) fn oldest_format(self) -> u8 {
+        match self {
+            Focus::Outages | Focus::Sequences => FORMAT_5,
+            _ => FORMAT_4,
+        }
     }
 
     /// Sets up the run of a seed.
@@ -258,7 +262,7 @@ impl Focus {
             setup.sizes.shrink_transaction_work(random);
             settings.vary_calls(setup.profile.load_us, random);
             // The period is prime, so this choice is independent of the other choices by the remainder of the seed.
-            if self == Focus::Transactions && seed % 29 > 20 {
+            if self == Focus::Transactions && seed % 29 > 16 {
                 settings.send_in_bursts(&mut setup.profile);
             }
         }

@@ -13,8 +13,9 @@ use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::unstable::Effect;
+use hansa_consistency::value::State;
 use hansa_consistency::version::Stamp;
-use hansa_jepsen_check::history::{History, Record, Status};
+use hansa_jepsen_check::history::{History, Record};
 
 use super::clients::is_written_by;
 
@@ -84,30 +85,6 @@ pub fn replace_version(history: &mut History, was: &str, is: &str) {
     }
 }
 
-/// Returns the versions of a write. If its outcome is unknown, these are the versions of later reads that returned its value, unless an
-/// acknowledged write has the same version.
-fn versions_of<'a>(write: &'a Record, history: &'a History) -> impl Iterator<Item = &'a String> {
-    let is_unknown = write.status == Status::Info && write.etag.is_none();
-    let records = if is_unknown {
-        &history.records[..]
-    } else {
-        &[]
-    };
-    let of_key = move || records.iter().filter(move |it| it.key == write.key);
-    let shows_it = move |it: &&Record| {
-        !it.op.is_write() && it.value == write.value && it.complete_ns >= Some(write.invoke_ns)
-    };
-    let is_answered = move |etag: &String| {
-        of_key()
-            .any(|it| it.op.is_write() && it.status == Status::Ok && it.etag.as_ref() == Some(etag))
-    };
-    let shown = of_key().filter(shows_it).filter_map(|it| it.etag.as_ref());
-    write
-        .etag
-        .iter()
-        .chain(shown.filter(move |it| !is_answered(it)))
-}
-
 /// For each row, the times at which a replica collected its tombstone, in nanoseconds of run time, and the strong versions.
 #[derive(Debug, Default)]
 pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
@@ -120,14 +97,29 @@ impl Forgotten {
         }
     }
 
-    /// Renumbers, throughout the history, the writes whose strong version restarted at 0.
+    /// Renumbers, throughout the history, the acknowledged writes whose strong version restarted at 0.
     pub fn renumber(&self, history: &mut History) {
         let writes = history.records.iter();
         let writes = writes.filter(|it| it.op.is_write() && !self.0.is_empty());
-        let versions = writes.flat_map(|it| versions_of(it, history).map(move |etag| (it, etag)));
+        let versions = writes.filter_map(|it| Some((it, it.etag.as_ref()?)));
         let renumbered: Vec<_> = versions.filter_map(|it| self.renumbered(it)).collect();
         for (was, is) in renumbered {
             replace_version(history, &was, &is);
+        }
+    }
+
+    /// Renumbers the remaining writes, whose versions only their log entries show. Each version comes with the time of its first entry,
+    /// in nanoseconds.
+    pub(super) fn renumber_logged<'a>(
+        &self,
+        history: &mut History,
+        logged: impl Iterator<Item = (&'a Row, &'a State, u64)>,
+    ) {
+        for (row, state, at_ns) in logged {
+            let was = format!("{:x}", state.etag());
+            if let Some(is) = raised(&was, self.version(row, at_ns)) {
+                replace_version(history, &was, &is);
+            }
         }
     }
 
@@ -157,10 +149,15 @@ impl Forgotten {
         let is_written = is_written_by(write);
         let rows = self.0.keys().filter(|it| is_written(it));
         let version = rows.map(|it| self.version(it, write.invoke_ns)).max()?;
-        let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
-        // The byte after the clock value is 1 for a non-strong write.
-        let is_eventual = rest.get(16..18) == Some("01");
-        (is_eventual && u32::from_str_radix(own, 16).ok()? < version)
-            .then(|| (etag.clone(), format!("{version:08x}{rest}")))
+        Some((etag.clone(), raised(etag, version)?))
     }
+}
+
+/// Gives the etag of a non-strong write this strong version, if its own is lower.
+fn raised(etag: &str, version: u32) -> Option<String> {
+    let (own, rest) = etag.split_at_checked(STRONG_DIGITS)?;
+    // The byte after the clock value is 1 for a non-strong write.
+    let is_eventual = rest.get(16..18) == Some("01");
+    (is_eventual && u32::from_str_radix(own, 16).ok()? < version)
+        .then(|| format!("{version:08x}{rest}"))
 }

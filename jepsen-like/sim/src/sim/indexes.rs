@@ -13,6 +13,7 @@
 //! | I6 | A bounded read reflects the writes that are older than its bound. | `checker.rs` |
 //! | I7 | After healing, all backfills and sweeps end, and every query equals a filtered scan in every region. | `end.rs` |
 //! | I8 | The stored removal context covers each write that hides a value from an index. | `removals.rs` |
+//! | I9 | The token of a page covers the write or the expiry that has replaced each value that the page omits. | `omissions.rs` |
 //!
 //! # Reading order
 //!
@@ -29,6 +30,7 @@ mod damage;
 mod end;
 mod entries;
 mod history;
+mod omissions;
 mod oracle;
 mod query;
 mod removals;
@@ -48,6 +50,7 @@ use self::clients::{Client, Pending};
 pub(super) use self::end::{finish, report};
 use self::entries::EntryChecks;
 use self::history::History;
+use self::omissions::StoredValues;
 use self::oracle::Oracle;
 use self::removals::RemovalChecks;
 pub use self::report::{Count, Counts};
@@ -71,6 +74,7 @@ pub(super) struct Indexes {
     history: History,
     entry_checks: EntryChecks,
     removal_checks: RemovalChecks,
+    stored_values: StoredValues,
     counts: Counts,
     violations: Vec<String>,
 }
@@ -104,6 +108,7 @@ impl World {
             history: History::default(),
             entry_checks: EntryChecks::default(),
             removal_checks: RemovalChecks::new(&self.profile),
+            stored_values: StoredValues::default(),
             counts: Counts::default(),
             violations: Vec::new(),
             settings,
@@ -182,6 +187,7 @@ impl Indexes {
     /// Records and checks the writes of a node's last step.
     pub(super) fn after_step(&mut self, node: &Node, now_us: u64) {
         self.history.note_step(node, now_us);
+        self.stored_values.note_step(node, now_us);
         self.entry_checks.check_step(&self.oracle, node, now_us);
         self.removal_checks
             .check_step(&self.oracle, &self.history, node, now_us);

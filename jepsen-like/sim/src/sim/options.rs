@@ -26,7 +26,7 @@ const DEADLINE_BITS: (u64, u64) = (0, 9);
 /// The range of `ack_regions`. A cluster with fewer than three regions rejects some of these requests.
 const ACK_REGIONS: (u64, u64) = (1, 2);
 /// A time to live that outlasts every run and every wrong clock, in milliseconds.
-const LASTING_MS: u64 = 5 * 365 * 86_400_000;
+pub(super) const LASTING_MS: u64 = 5 * 365 * 86_400_000;
 
 /// The probability of each option in the requests that accept it, in permille.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,8 @@ pub(super) struct Chances {
     pub(super) ttl: u64,
     /// The range of the time to live, in milliseconds.
     pub(super) ttl_ms: (u64, u64),
+    /// Must be 0 unless the request's values go to registers, and the client's checker accepts a kept expiry.
+    pub(super) keeps_ttl: u64,
     pub(super) staleness: u64,
     /// Must be 0 unless the request's deadline is relative, as `World::ask` expects.
     pub(super) deadline: u64,
@@ -49,6 +51,7 @@ impl Chances {
         ack_regions: 0,
         ttl: 0,
         ttl_ms: (LASTING_MS, LASTING_MS),
+        keeps_ttl: 0,
         staleness: 0,
         deadline: 0,
     };
@@ -81,6 +84,7 @@ enum RequestOption {
     Retry,
     AckRegions,
     Ttl,
+    KeepsTtl,
     Staleness,
     ShortDeadline,
     IfAbsent,
@@ -129,6 +133,7 @@ impl Form {
             RequestOption::Session | RequestOption::ShortDeadline => true,
             RequestOption::RequestId | RequestOption::Retry | RequestOption::AckRegions => !is_read,
             RequestOption::Ttl => matches!(self, Form::Put | Form::CompareAndSet | Form::Atomic),
+            RequestOption::KeepsTtl => matches!(self, Form::Put | Form::CompareAndSet),
             RequestOption::Staleness => is_read && level == Level::Eventual,
             RequestOption::IfAbsent | RequestOption::IfValue | RequestOption::IfVersion => {
                 has_condition
@@ -176,6 +181,7 @@ pub(super) fn decorate(request: Request, chances: Chances, sdk: &mut Sdk, at_us:
         chances.deadline,
         DEADLINE_BITS,
     );
+    let keeps_ttl = keeps_ttl || draw(RequestOption::KeepsTtl, chances.keeps_ttl, (0, 0)).is_some();
     Request {
         command,
         level,

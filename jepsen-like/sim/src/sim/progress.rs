@@ -11,12 +11,14 @@
 //! | `attempt.rs` | The cell of a request, and the shards that it needs |
 //! | `situation.rs` | The replicas that work and can be reached in the simulated world |
 //! | `trial.rs` | The attempts of one cell, and the definition of a stall |
+//! | `rivals.rs` | The errors that other transactions explain |
 //! | `probes.rs` | The clients that try every level and stream during an outage |
 //! | `expected.rs` | The stalls that the product is known to have |
 
 mod attempt;
 mod expected;
 pub(super) mod probes;
+mod rivals;
 mod situation;
 mod trial;
 
@@ -29,6 +31,7 @@ use hansa_consistency::unstable::{Event, Reason, Refusal, Reply};
 use self::attempt::{Attempt, Cell};
 pub use self::expected::fixed_failures;
 use self::probes::Probes;
+use self::rivals::Rivalry;
 use self::situation::View;
 pub(super) use self::situation::{PROCESSOR_MIN, SYNC_MS_MAX};
 use self::trial::Trial;
@@ -45,6 +48,8 @@ pub(super) struct Monitor {
     open: BTreeMap<AttemptId, Cell>,
     /// The hurried transactions without a reply whose rule has held so far. Their errors decide whether they count as attempts.
     hurried: BTreeMap<AttemptId, Attempt>,
+    /// The rows of each attempt without a reply.
+    rivalries: BTreeMap<AttemptId, Rivalry>,
     next_sample_us: u64,
     probes: Probes,
     pub(super) violations: Vec<String>,
@@ -167,15 +172,16 @@ impl World {
             && let Some((cell, mut attempt)) = Attempt::of_request(self, node, request)
         {
             attempt.has_unknown_past &= !self.progress.probes.is_new_session(id.0);
-            self.progress
-                .begin(AttemptId::Operation(id.0), cell, attempt);
+            let id = AttemptId::Operation(id.0);
+            let rivalry = Rivalry::of_request(request, &self.invariants.transactions);
+            self.progress.rivalries.insert(id, rivalry);
+            self.progress.begin(id, cell, attempt);
         }
     }
 
     /// Shows the monitor a reply that leaves its node.
     pub(super) fn monitor_reply(&mut self, number: u64, result: &Result<Reply, Refusal>) {
-        let id = AttemptId::Operation(number);
-        self.progress.end(id, result.as_ref().err(), self.now_us);
+        self.end_attempt(AttemptId::Operation(number), result.as_ref().err());
         probes::answered(self, number, result);
     }
 
@@ -189,6 +195,8 @@ impl World {
         is_hurried: bool,
     ) {
         let id = AttemptId::Transaction(coordinator);
+        let rivalry = Rivalry::of_call(call, &self.invariants.transactions);
+        self.progress.rivalries.insert(id, rivalry);
         match Attempt::of_transaction(self, node, call) {
             Some((cell, attempt)) if is_hurried => self.progress.begin_hurried(id, cell, attempt),
             Some((cell, attempt)) => self.progress.begin(id, cell, attempt),
@@ -198,7 +206,17 @@ impl World {
 
     /// Shows the monitor the reply of a coordinator.
     pub(super) fn monitor_transaction_reply(&mut self, coordinator: u64, error: Option<&Refusal>) {
-        self.progress
-            .end(AttemptId::Transaction(coordinator), error, self.now_us);
+        self.end_attempt(AttemptId::Transaction(coordinator), error);
+    }
+
+    fn end_attempt(&mut self, id: AttemptId, error: Option<&Refusal>) {
+        let (rivalry, ledger) = (
+            self.progress.rivalries.remove(&id),
+            &self.invariants.transactions,
+        );
+        let is_explained =
+            |it: &Refusal| rivalry.as_ref().is_some_and(|own| own.explains(it, ledger));
+        let error = error.filter(|it| !is_explained(it));
+        self.progress.end(id, error, self.now_us);
     }
 }

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `tokens.rs` | The property `reply_tokens`: rules K1 to K6 |
 //! | `receipts.rs` | The property `reply_receipts`: rules P1 to P5 |
+//! | `writes.rs` | The property `logged_writes`: rules W1 to W3 |
 //! | `facts.rs` | The record of what each node has written, synced and acknowledged |
 //! | `entries.rs` | All log entries, by shard and by row |
 //! | `counts.rs` | The numbers of comparisons |
@@ -19,19 +20,24 @@ mod entries;
 mod facts;
 mod receipts;
 mod tokens;
+mod writes;
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use hansa_consistency::key::{NodeId, OpId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Write};
+use hansa_consistency::record::Change;
 use hansa_consistency::replica::Replica;
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::{Effect, Event, Message, Reason, Refusal, Reply, Request};
-use hansa_consistency::version::Ballot;
+use hansa_consistency::value::State;
+use hansa_consistency::version::{Ballot, Tag};
 
 pub use self::counts::{Count, Counts};
+pub(super) use self::entries::covers;
 use self::facts::Facts;
 use super::node::Node;
 
@@ -97,7 +103,7 @@ pub(super) struct Replies {
     pub(super) violations: BTreeMap<&'static str, String>,
 }
 
-/// The comparison of one reply. `tokens.rs` and `receipts.rs` implement the rules.
+/// The comparison of one reply. `tokens.rs`, `receipts.rs` and `writes.rs` implement the rules.
 struct Comparison<'a> {
     facts: &'a Facts,
     nodes: &'a BTreeMap<NodeId, Node>,
@@ -166,7 +172,7 @@ impl Replies {
     }
 
     fn note_request(&mut self, id: NodeId, caller: Caller, request: &Request, now_us: u64) {
-        self.facts.note_command(&request.command);
+        self.facts.note_request(request);
         // The network can duplicate a forwarded request, and the node serves the first copy.
         let requests = self.requests.entry(id).or_default();
         requests.entry(caller).or_insert_with(|| Arrival {
@@ -238,13 +244,39 @@ impl Replies {
         };
         let covered = comparison.check_own_entry(result, token);
         comparison.check_durability(result, &covered);
+        let Some(reply) = result
+            .as_ref()
+            .ok()
+            .filter(|_| comparison.needs_entry(result))
+        else {
+            return;
+        };
+        if !covered.is_empty() {
+            comparison.check_logged_write(reply, &covered);
+        }
         // If the token covers several entries that may be the write's own, some of them may never be committed.
-        if let [entry] = &covered[..]
-            && result.is_ok()
-            && comparison.needs_entry(result)
-        {
+        if let [entry] = &covered[..] {
             self.facts.note_acknowledgment(entry, now_us);
         }
+    }
+
+    /// The state that each put or delete below `strong` has logged for a register, with the time of its entry in nanoseconds.
+    pub(super) fn weak_versions(&self) -> impl Iterator<Item = (&Row, &State, u64)> {
+        self.facts.entries.all().flat_map(|logged| {
+            let is_own = |it: &&Change| {
+                it.state
+                    .stamp()
+                    .is_some_and(|it| it.tag == Tag::Entry(logged.dot))
+            };
+            let changes = logged.entry.changes.iter().filter(is_own);
+            changes.map(|it| (&it.row, &it.state, logged.logged_us * 1000))
+        })
+    }
+
+    /// The newest version of a register in the entries that a token covers, as an etag.
+    pub(super) fn covered_version(&self, row: &Row, token: &Context) -> Option<Bytes> {
+        let state = self.facts.entries.covered_state(row, token)?;
+        Some(state.etag_at(token.newest()))
     }
 
     /// Prepares the comparison of a reply. Returns `None` if the node has stopped.

@@ -17,6 +17,9 @@
 //! | T9 | The members' writes to a row have increasing strong versions in member order, and first reach a log in that order. | `ledger.rs`, `ledger/attempt.rs` |
 //! | T10 | A write with `keeps_ttl` has the expiry of the live value that it replaces. | `ledger/attempt.rs` |
 //! | T11 | Ten seconds after the only region of a keyspace has died, no transaction on that keyspace locks a row of another keyspace. | `lost_region.rs` |
+//! | T12 | The dependencies of a published write cover the token of its call. | `ledger.rs` |
+//! | T13 | A write without `keeps_ttl` has the time to live of its own item. | `options.rs` |
+//! | T14 | The values in a reply meet all conditions if the transaction has committed. Otherwise they violate the failed conditions. | `options.rs` |
 //!
 //! # Reading order
 //!
@@ -35,6 +38,7 @@ mod end;
 mod hosts;
 mod ledger;
 mod lost_region;
+mod options;
 mod regional;
 mod replies;
 mod report;
@@ -45,8 +49,8 @@ mod workload;
 
 use std::collections::BTreeMap;
 
-use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::transaction::{Abandoned, Call, Committed, Failed};
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::unstable::transaction::{Abandoned, Call, Committed, Failed, Observed};
 use hansa_consistency::unstable::{Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
@@ -73,7 +77,11 @@ use super::world::{Scheduled, World};
 pub(super) struct Transactions {
     settings: Settings,
     random: Random,
+    /// Draws only the options of items.
+    option_random: Random,
     workload: Workload,
+    /// The latest value of each row in a reply.
+    latest: BTreeMap<Row, Observed>,
     /// Present if the clients write rows under unique indexes, instead of lists or accounts.
     unique: Option<Unique>,
     /// Present if the clients of a regional keyspace replace all other clients.
@@ -151,6 +159,8 @@ impl World {
         let creation = settings.creation.map(|it| Creation::begin(self, seed, it));
         self.transactions = Some(Box::new(Transactions {
             creation,
+            option_random: Random::new(seed ^ 0x0b71),
+            latest: BTreeMap::new(),
             workload: Workload::new(seed, &settings, self.shards()),
             unique: settings.unique.map(|it| Unique::new(it, self.shards())),
             regional: settings

@@ -150,6 +150,7 @@ impl Indexes {
             ack_regions: 30,
             ttl: self.settings.ttl_permille,
             ttl_ms: (1000, 2000),
+            keeps_ttl: 0,
             staleness: 500,
             deadline: 40,
         };
@@ -287,7 +288,7 @@ impl Indexes {
             }
         }
         let clearing = match result {
-            Some(Ok(reply)) => self.succeed(pending, reply),
+            Some(Ok(reply)) => self.succeed(world, pending, reply),
             _ => {
                 self.fail(&pending, number, result.and_then(|it| it.as_ref().err()));
                 None
@@ -319,7 +320,7 @@ impl Indexes {
     }
 
     /// Records a reply, and returns the clear that must continue.
-    fn succeed(&mut self, pending: Pending, reply: &Reply) -> Option<Box<Clearing>> {
+    fn succeed(&mut self, world: &World, pending: Pending, reply: &Reply) -> Option<Box<Clearing>> {
         let (call, client) = (pending.call, &mut self.clients[pending.client]);
         let is_possible = |row: &Row, found: &Found| match found {
             Found::Value(value) => self.oracle.is_written(row, value),
@@ -345,7 +346,9 @@ impl Indexes {
                 Ok(page) => {
                     self.counts.add_page(&call, &query, &page, &reply.receipt);
                     client.last = Some((query.clone(), page.next.clone()));
-                    observe(Observation::Page(query, page));
+                    self.check_omissions(world, &call, (&query, &page), reply);
+                    let observation = Observation::Page(query, page);
+                    self.history.observations.push((call, observation));
                 }
                 Err(violation) => self.violations.push(format!("{violation}\n{call:?}")),
             },

@@ -29,11 +29,12 @@ pub enum Count {
     Failed,
     VersionChecked,
     OmissionChecked,
+    OmissionCovered,
     Damaged,
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
-const EVENTS: [(Count, &str, u64); 16] = [
+const EVENTS: [(Count, &str, u64); 17] = [
     (Count::Run, "runs", 0),
     (Count::Finished, "runs with final comparisons", 50),
     (Count::Written, "writes", 100),
@@ -53,6 +54,7 @@ const EVENTS: [(Count, &str, u64); 16] = [
     (Count::Failed, "other errors and timeouts", 0),
     (Count::VersionChecked, "checked versions", 100),
     (Count::OmissionChecked, "checked omissions", 20),
+    (Count::OmissionCovered, "omissions in tokens", 100),
     (Count::Damaged, "damaged records", 0),
 ];
 

@@ -1,26 +1,37 @@
-//! Counts the combinations of command, level and option that reach the nodes.
+//! Counts the combinations of command, level and option that reach the nodes, and how many of them meet another write of their row.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::register::{Alteration, Expect};
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::{Command, Request};
 
 use super::{DEADLINE_BITS, Form, RequestOption};
+use crate::sim::node::Node;
 
 type Combination = (Form, Level, RequestOption);
+
+/// A row is *contended* for this long after a write of it has reached another node, in microseconds.
+const CONTENDED_US: u64 = 200_000;
 
 /// The number of requests with each combination.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub struct Coverage(BTreeMap<Combination, u64>);
+pub struct Coverage {
+    counts: BTreeMap<Combination, u64>,
+    /// The combinations that were sent for a contended row.
+    contended: BTreeSet<Combination>,
+    /// The node and the time of the latest write of each row.
+    written: BTreeMap<Row, (NodeId, u64)>,
+}
 
 impl Coverage {
-    /// Counts a request. `now` is the monotonic clock of its node.
-    pub(in crate::sim) fn add(&mut self, request: &Request, now: Duration) {
+    /// Counts a request that reaches a node.
+    pub(in crate::sim) fn add(&mut self, request: &Request, node: &Node, now_us: u64) {
         let Request {
             command,
             level,
@@ -30,7 +41,7 @@ impl Coverage {
             retry_of,
             ack_regions,
             ttl,
-            keeps_ttl: _,
+            keeps_ttl,
             max_staleness,
             catalog: _,
             deadline,
@@ -38,6 +49,16 @@ impl Coverage {
         let Some(form) = Form::of(command) else {
             return;
         };
+        let mut is_contended = false;
+        for row in command.parts().iter().filter_map(Command::row) {
+            let latest = match command.is_read() {
+                true => self.written.get(row).copied(),
+                false => self.written.insert(row.clone(), (node.id, now_us)),
+            };
+            is_contended |=
+                latest.is_some_and(|it| it.0 != node.id && now_us < it.1 + CONTENDED_US);
+        }
+        let now = node.now(now_us).monotonic;
         let is_short = *deadline <= now + Duration::from_millis(1 << DEADLINE_BITS.1);
         let fields = [
             (RequestOption::Session, !context.is_empty()),
@@ -45,26 +66,34 @@ impl Coverage {
             (RequestOption::Retry, retry_of.is_some()),
             (RequestOption::AckRegions, *ack_regions > 0),
             (RequestOption::Ttl, ttl.is_some()),
+            (RequestOption::KeepsTtl, *keeps_ttl),
             (RequestOption::Staleness, max_staleness.is_some()),
             (RequestOption::ShortDeadline, is_short),
         ];
         let fields = fields.into_iter().filter(|it| it.1).map(|it| it.0);
         for option in fields.chain(options_of(command)) {
-            *self.0.entry((form, *level, option)).or_default() += 1;
+            let combination = (form, *level, option);
+            *self.counts.entry(combination).or_default() += 1;
+            self.contended.extend(is_contended.then_some(combination));
         }
     }
 
     /// Adds the counts of another run.
     pub fn merge(&mut self, other: &Coverage) {
-        for (combination, count) in &other.0 {
-            *self.0.entry(*combination).or_default() += count;
+        for (combination, count) in &other.counts {
+            *self.counts.entry(*combination).or_default() += count;
         }
+        self.contended.extend(&other.contended);
     }
 
-    /// Describes each accepted combination that was never sent.
+    /// Describes each accepted combination that was never sent, or never for a contended row. A listing names no row.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
-        let missing = accepted().into_iter().filter(|it| !self.0.contains_key(it));
+        let is_sent = |it: &Combination| match it.0 {
+            Form::Scan | Form::QueryIndex => self.counts.contains_key(it),
+            _ => self.contended.contains(it),
+        };
+        let missing = accepted().into_iter().filter(|it| !is_sent(it));
         missing
             .map(|(form, level, option)| format!("{form:?} at {level:?} with {option:?}"))
             .collect()
@@ -76,7 +105,7 @@ impl fmt::Display for Coverage {
         let all = accepted();
         let counts: Vec<u64> = all
             .iter()
-            .filter_map(|it| self.0.get(it).copied())
+            .filter_map(|it| self.counts.get(it).copied())
             .collect();
         write!(
             f,

@@ -41,6 +41,7 @@ const CHANCES: Chances = Chances {
     ack_regions: 80,
     ttl: 0,
     ttl_ms: (1_000, 9_000),
+    keeps_ttl: 0,
     staleness: 200,
     deadline: 80,
 };

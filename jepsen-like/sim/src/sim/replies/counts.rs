@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 const TOKENS: &str = "reply_tokens";
 pub(super) const RECEIPTS: &str = "reply_receipts";
+const WRITES: &str = "logged_writes";
 
 /// A kind of comparison.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -23,6 +24,9 @@ pub enum Count {
     RequestedRegions,
     DurableRegions,
     Voter,
+    Dependencies,
+    OwnExpiry,
+    KeptExpiry,
 }
 
 impl Count {
@@ -40,6 +44,9 @@ impl Count {
             Count::RequestedRegions => (RECEIPTS, "P3"),
             Count::DurableRegions => (RECEIPTS, "P4"),
             Count::Voter => (RECEIPTS, "P5"),
+            Count::Dependencies => (WRITES, "W1"),
+            Count::OwnExpiry => (WRITES, "W2"),
+            Count::KeptExpiry => (WRITES, "W3"),
         }
     }
 }

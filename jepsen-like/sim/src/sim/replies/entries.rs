@@ -19,7 +19,7 @@ use hansa_consistency::version::Dot;
 use crate::sim::disk::LostEntry;
 
 /// Whether a token has reached every timestamp of another context, including the time of its latest expiry.
-pub(super) fn covers(token: &Context, other: &Context) -> bool {
+pub(in crate::sim) fn covers(token: &Context, other: &Context) -> bool {
     token.covers(other) && token.newest() >= other.newest()
 }
 
@@ -112,6 +112,10 @@ impl Entries {
             history.add(&logged, &change.state);
         }
         self.shards.entry(shard).or_default().push(logged);
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &LoggedEntry> {
+        self.shards.values().flatten().map(|it| &**it)
     }
 
     /// The entries of a shard that were logged at or after a time.

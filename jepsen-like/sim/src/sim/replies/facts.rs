@@ -7,8 +7,9 @@ use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::inspection;
+use hansa_consistency::session::Context;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::Command;
+use hansa_consistency::unstable::{Command, Request};
 use hansa_consistency::version::{Ballot, Origin};
 
 use super::entries::{Entries, LoggedEntry};
@@ -22,6 +23,8 @@ pub(super) struct Facts {
     pub(super) entries: Entries,
     /// The rows for which a transaction has sent a step.
     pub(super) transaction_rows: BTreeSet<Row>,
+    /// The tokens that were sent with each request ID.
+    tokens: BTreeMap<(u64, u32), Vec<Context>>,
     /// When each node last wrote each row.
     changed_us: BTreeMap<(NodeId, Bytes), u64>,
     /// When each node last worked on the deletion of each shard.
@@ -39,10 +42,20 @@ impl Facts {
         self.started_us.insert(node, now_us);
     }
 
-    pub(super) fn note_command(&mut self, command: &Command) {
-        if let Command::Intent(row, _) = command {
+    pub(super) fn note_request(&mut self, request: &Request) {
+        if let Command::Intent(row, _) = &request.command {
             self.transaction_rows.insert(row.clone());
+        } else if let Some(id) = request.request_id {
+            let tokens = self.tokens.entry((id.session, id.seq)).or_default();
+            tokens.push(request.context.clone());
         }
+    }
+
+    /// The tokens of all attempts of a request that have reached a node.
+    pub(super) fn tokens_of<'a>(&'a self, request: &'a Request) -> &'a [Context] {
+        let id = request.request_id;
+        let attempts = id.and_then(|it| self.tokens.get(&(it.session, it.seq)));
+        attempts.map_or(std::slice::from_ref(&request.context), Vec::as_slice)
     }
 
     pub(super) fn note_step(&mut self, node: &Node, logged: &[Write], now_us: u64) {

@@ -182,7 +182,7 @@ impl Comparison<'_> {
         });
     }
 
-    fn is_register(&self, row: &Row) -> bool {
+    pub(super) fn is_register(&self, row: &Row) -> bool {
         let value_type = inspection::topology(self.replica).holds(row);
         matches!(value_type, Some(ValueType::Register | ValueType::Bundle))
     }

@@ -6,7 +6,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Call, FunctionRun, Item, ItemChange};
+use hansa_consistency::unstable::transaction::{Call, FunctionRun, Item};
 use hansa_consistency::unstable::{Command, Request};
 use hansa_jepsen_check::transactions::{Access, Outcome};
 
@@ -79,7 +79,7 @@ pub(super) struct ClientRequest {
     pub(super) note: String,
     id: RequestId,
     first_node: NodeId,
-    calls: u32,
+    pub(super) calls: u32,
 }
 
 impl Transactions {
@@ -152,14 +152,14 @@ impl Transactions {
         mut operation: Operation,
         method: Method,
     ) -> usize {
+        // The final requests must succeed.
+        if matches!(method, Method::Transact) && world.now_us < world.profile.load_us {
+            let can_keep_ttl = world.now_us >= self.settings.format_5_from_us;
+            self.add_options(&mut operation, can_keep_ttl);
+        }
         let (number, sender) = (self.requests.len(), &mut self.clients[client]);
         let node = world.nodes.get(&sender.node);
         let id = sender.sdk.current_request_id(node, world.now_us);
-        if number % 4 == 1 && world.now_us >= self.settings.format_5_from_us {
-            for item in &mut operation.items {
-                item.keeps_ttl = matches!(item.change, Some(ItemChange::Put(_)));
-            }
-        }
         let writes = operation.items.iter().filter(|it| it.change.is_some());
         for item in writes.filter(|_| matches!(method, Method::Transact)) {
             world.note_transaction_sent(&item.row);

@@ -1,18 +1,18 @@
-//! Creates a unique index during the run (`--focus unique-creation`), while eventual writes and strong writes are in flight.
+//! Creates and drops unique indexes during the run (`--focus unique-creation`), while eventual writes and strong writes are in flight.
 //!
-//! The keyspace starts with mixed writes. An operator makes it `strong_only`, and adds the index to a catalog in the configuration. The
-//! nodes apply that catalog, wait for the *barrier* (`consistency/src/index/barrier.rs`), and check the rows, as real nodes do.
-//! Violations have the property `unique_creation`.
+//! The keyspace starts with mixed writes. An operator makes it `strong_only`, and adds an index to a catalog in the configuration. The
+//! nodes apply that catalog, wait for the *barrier* (`consistency/src/index/barrier.rs`), and check the rows, as real nodes do. In half of
+//! the runs, the operator then creates and drops further indexes, without waiting for their checks. Violations have the property `unique_creation`.
 //!
 //! | Invariant | Statement | File |
 //! | --- | --- | --- |
 //! | B1 | After a holder has reported that it lacks no weak write, it stores no further weak write. | `monitor.rs` |
 //! | B2 | An acceptor reports that it is settled only if its votes from before the barrier are chosen or replaced. | `monitor.rs` |
-//! | B3 | After the barrier has ended, no plain strong write is chosen for the first time. | `monitor.rs` |
-//! | B4 | A write has no effect if it failed as not applied, or was planned without an index that its replica knew. | `monitor.rs` |
-//! | B5 | After a check has ended without duplicates, no transaction reads a value in two rows. | `monitor.rs` |
+//! | B3 | After a barrier has ended, no plain strong write is chosen for the first time, until all indexes are dropped. | `monitor.rs` |
+//! | B4 | A write has no effect if it failed as not applied, or was planned with other indexes than its replica knew. | `monitor.rs` |
+//! | B5 | After a check has ended without duplicates, no transaction reads a value in two rows, until that index is dropped. | `monitor.rs` |
 //! | B6 | While its node knows of duplicates, a write does not take a value that another row keeps. | `monitor.rs` |
-//! | B7 | After healing, the check ends and all queues become empty. The catalog reports duplicates, or no replica has any. | `end.rs` |
+//! | B7 | After healing, all checks end and all queues become empty. Each index reports duplicates, or no replica has any. | `end.rs` |
 //! | B8 | The final rows include every acknowledged strong write. | `end.rs` |
 //!
 //! B1, B5 and B6 excuse the weak writes that can *bypass* a barrier, and B7 requires that their duplicates are noticed:
@@ -23,10 +23,10 @@
 //! # Reading order
 //!
 //! 1. This file: the parameters, and the *tick* in which all actors take their turns.
-//! 2. `catalog.rs`: the index and its state in the configuration.
+//! 2. `catalog.rs`: the indexes and their states in the configuration.
 //! 3. `operations.rs`: planning and sending requests.
 //! 4. `workload.rs`: the clients, and the faults that are aimed at the barrier.
-//! 5. `operator.rs`: creating the index, and removing duplicates.
+//! 5. `operator.rs`: creating and dropping indexes, and removing duplicates.
 //! 6. `nodes.rs`: the work of each node.
 //! 7. The files in the table.
 
@@ -62,6 +62,9 @@ use crate::sim::world::{Scheduled, World};
 const FIRST_TICK_US: u64 = 400_000;
 const TICK_US: (u64, u64) = (20_000, 120_000);
 
+/// The time by which the load is longer for each further change of the catalog, in microseconds.
+pub(super) const CHANGE_US: u64 = 2_000_000;
+
 /// The parameters of the creation. Times are in microseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
@@ -72,6 +75,8 @@ pub(super) struct Settings {
     /// The times from which the operator proposes `strong_only` and the index.
     strong_only_us: u64,
     index_us: u64,
+    /// The number of creations and drops after the first creation. One more creation follows if they leave no index.
+    pub(super) further_changes: u32,
     /// The chance that a client writes in a tick.
     write_permille: u64,
     /// The share of writes without the index that use a common value.
@@ -102,6 +107,7 @@ impl Settings {
             apply_permille: random.between(100, 700),
             // In other runs, the node gets the configuration at startup or from its region.
             wipes: may_cut && profile.move_us == 0 && profile.replicas == 1 && random.chance(400),
+            further_changes: random.pick(&[0, 0, 0, 2, 3, 4]).copied().unwrap_or(0),
         }
     }
 }
@@ -120,7 +126,8 @@ pub(super) struct Creation {
     operator: Operator,
     /// The configuration with which each node plans its writes.
     applied: BTreeMap<Host, Arc<Configuration>>,
-    checks: BTreeMap<Host, RunningCheck>,
+    /// The running checks, by their nodes and the numbers of their indexes.
+    checks: BTreeMap<(Host, u32), RunningCheck>,
     queued: BTreeMap<Host, QueuedRows>,
     /// The earliest time of each node's next proposal, in microseconds.
     next_proposal_us: BTreeMap<NodeId, u64>,
@@ -158,7 +165,7 @@ impl Creation {
         let pause_us = self.random.between(TICK_US.0, TICK_US.1);
         world.schedule(pause_us, Scheduled::Client(ClientEvent::Tick));
         self.applied.retain(|host, _| host.is_running(world));
-        self.checks.retain(|host, _| host.is_running(world));
+        self.checks.retain(|(host, _), _| host.is_running(world));
         self.queued.retain(|host, _| host.is_running(world));
         let awake = world.nodes.values().filter(|it| !it.paused);
         let hosts: Vec<Host> = awake.filter_map(|it| Host::of(world, it.id)).collect();

@@ -250,9 +250,7 @@ pub(in crate::sim) fn report(
         transactions.counts.merge(&world.barriers.counts);
         transactions.counts.add(Count::CreationRun);
     }
-    for _ in 0..ledger.group_count() {
-        transactions.counts.add(Count::Group);
-    }
+    transactions.check_options(ledger);
     let mut history = History::default();
     for (number, request) in transactions.requests.into_iter().enumerate() {
         if request.outcome == Outcome::Fail && ledger.is_committed(number) {

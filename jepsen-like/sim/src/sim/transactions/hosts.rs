@@ -7,6 +7,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
+use hansa_consistency::session::Context;
 use hansa_consistency::unstable::transaction::{
     Abandoned, AttemptIds, Call, Group, IntentStep, KeptClaims, ManualMember, ManualQueue, Next,
     Observed, Process, TransactionId,
@@ -23,8 +24,9 @@ use crate::sim::world::{CLIENT_US, Scheduled, World};
 pub(super) struct Hosts {
     processes: BTreeMap<u64, Hosted>,
     started: u64,
-    /// The calls that have no reply yet and their records, by their numbers in the queues. Calls and processes share one sequence of numbers.
-    calls: BTreeMap<u64, (CallId, Option<Row>)>,
+    /// The calls that have no reply yet, with their records and tokens, by their numbers in the queues. Calls and processes share one sequence
+    /// of numbers.
+    calls: BTreeMap<u64, (CallId, Option<Row>, Context)>,
     queues: BTreeMap<Host, ManualQueue>,
     /// The sources of attempt IDs that no group is using.
     free_ids: BTreeMap<Host, Vec<AttemptIds>>,
@@ -144,7 +146,9 @@ impl Transactions {
         }
         self.hosts.started += 1;
         let number = self.hosts.started;
-        self.hosts.calls.insert(number, (id, record_of(&call)));
+        self.hosts
+            .calls
+            .insert(number, (id, record_of(&call), call.context.clone()));
         let is_hurried = self.is_hurried(world);
         world.monitor_transaction(number, host.node, &call, is_hurried);
         let queue = self.hosts.queue(world, host);
@@ -215,17 +219,18 @@ impl Transactions {
                     return world.schedule_at_host(time.as_micros() as u64, host.node, event);
                 }
                 Next::Attempt(member, id) => {
-                    let (CallId { request, .. }, record) = self.hosts.calls[&member].clone();
+                    let (CallId { request, .. }, record, token) = self.hosts.calls[&member].clone();
                     members.push(Member {
                         request,
                         id,
                         record,
+                        token,
                     });
                 }
                 Next::Reply(member, result) => {
                     let failed = Result::as_ref(&result).err();
                     world.monitor_transaction_reply(member, failed.map(|it| &it.refusal));
-                    let Some((call, _)) = self.hosts.calls.remove(&member) else {
+                    let Some((call, ..)) = self.hosts.calls.remove(&member) else {
                         self.violations
                             .push(format!("T3: a call got a second reply: {result:?}"));
                         continue;

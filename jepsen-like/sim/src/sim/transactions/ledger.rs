@@ -1,4 +1,4 @@
-//! Follows every attempt through the votes and the logs, and checks T1 to T3, T7 to T10 and the tags. It does not rely on the decisions of
+//! Follows every attempt through the votes and the logs, and checks T1 to T3, T7 to T10, T12 and the tags. It does not rely on the decisions of
 //! coordinators.
 //!
 //! An attempt is *committed* once one of its writes has left its intent: the write is in a log entry, or in the state of a proposal.
@@ -8,6 +8,7 @@
 mod attempt;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
@@ -16,12 +17,14 @@ use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
+use hansa_consistency::session::Context;
 use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES};
 
 pub(super) use self::attempt::Member;
 use self::attempt::{Attempt, Execution, PreparedRow};
+use crate::sim::replies::covers;
 
 /// All attempts of a run.
 #[derive(Debug, Default)]
@@ -139,9 +142,22 @@ impl Ledger {
                 let etag = change.state.etag();
                 self.check_version(&change.row, &etag, "logged");
                 if let Some(tag) = entry.transaction() {
+                    self.check_dependencies(tag, &change.row, &etag, &entry.deps);
                     self.published(tag, &change.row, etag);
                 }
             }
+        }
+    }
+
+    /// Checks T12.
+    fn check_dependencies(&mut self, tag: TransactionTag, row: &Row, etag: &Bytes, deps: &Context) {
+        let writer = self.writers.get(&(row.clone(), etag.clone()));
+        let attempt = writer.and_then(|it| self.attempts.get(&it.0));
+        let member = attempt.and_then(|it| it.members.iter().find(|it| it.id == tag.id));
+        if let Some(member) = member.filter(|it| !row.is_internal() && !covers(deps, &it.token)) {
+            self.violations.push(format!(
+                "T12: {row:?} was published with the dependencies {deps:?} for {member:?}"
+            ));
         }
     }
 
@@ -270,16 +286,30 @@ impl Ledger {
         rows.any(|it| it.shard().keyspace == keyspace)
     }
 
-    pub(super) fn commit_count(&self) -> usize {
+    pub(in crate::sim) fn commit_count(&self) -> usize {
         self.serial_order.len()
     }
 
-    /// The number of committed attempts with several members.
-    pub(super) fn group_count(&self) -> usize {
+    /// The rows of the attempts that have committed after this number of commits.
+    pub(in crate::sim) fn locked_since(&self, commits: usize) -> impl Iterator<Item = &Row> {
+        let later = self.serial_order[commits..].iter();
+        later.flat_map(|it| self.attempts[&it.1].rows.keys())
+    }
+
+    /// The members of each committed attempt that has several.
+    pub(super) fn groups(&self) -> impl Iterator<Item = &[Member]> {
         let attempts = self.attempts.values();
-        attempts
-            .filter(|it| it.is_committed && it.members.len() > 1)
-            .count()
+        let groups = attempts.filter(|it| it.is_committed && it.members.len() > 1);
+        groups.map(|it| &it.members[..])
+    }
+
+    /// The request, the row and the time to live of each committed value.
+    pub(super) fn lifetimes(&self) -> impl Iterator<Item = (usize, &Row, Option<Duration>)> {
+        self.serial_order.iter().flat_map(|(member, attempt, _)| {
+            let writes = self.attempts[attempt].writes_of(member.id);
+            let values = writes.filter(|it| it.2.value.is_some());
+            values.map(|(row, _, write)| (member.request, row, write.lifetime))
+        })
     }
 
     /// The commits in their serial order.

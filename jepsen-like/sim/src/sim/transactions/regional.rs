@@ -37,6 +37,7 @@ const ROWS_PER_PARTITION: usize = 2;
 const CHANCES: Chances = Chances {
     ack_regions: 20,
     ttl: 100,
+    keeps_ttl: 100,
     ..Chances::NONE
 };
 

@@ -49,6 +49,7 @@ impl Transactions {
         // The first requests are openings. Their only condition fails if an earlier opening has committed.
         self.workload.is_open |= is_evaluated;
         self.observe_unique(world, number, &result);
+        self.check_conditions(number, &result);
         let committed = match result {
             Ok(committed) => committed,
             // Only a failed condition or a duplicate is recorded. Any other error of a retry says nothing about the earlier calls.

@@ -26,6 +26,14 @@ pub enum Count {
     Finished,
     Committed,
     Group,
+    GroupedSession,
+    GroupedRead,
+    GroupedTtl,
+    GroupedKeepsTtl,
+    GroupedIfFound,
+    GroupedIfVersion,
+    GroupedIfValue,
+    GroupedAtLeast,
     ReadOnly,
     Plain,
     ConditionFailed,
@@ -45,6 +53,9 @@ pub enum Count {
     Registered,
     OwnerChecked,
     CreationRun,
+    SecondIndex,
+    Dropped,
+    CreatedAgain,
     Ready,
     ReadySnapshot,
     OutdatedPlan,
@@ -59,11 +70,23 @@ pub enum Count {
 }
 
 /// Each event, its description, and its minimum in 100 runs of any shape.
-const EVENTS: [(Count, &str, u64); 18] = [
+const EVENTS: [(Count, &str, u64); 26] = [
     (Count::Run, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Committed, "commits under faults", 100),
-    (Count::Group, "committed groups of 2 or more", 0),
+    (Count::Group, "committed groups of 2 or more", 30),
+    (Count::GroupedSession, "sessions in groups", 10),
+    (Count::GroupedRead, "unwritten items in groups", 10),
+    (Count::GroupedTtl, "times to live in groups", 10),
+    (Count::GroupedKeepsTtl, "kept expiries in groups", 10),
+    (
+        Count::GroupedIfFound,
+        "conditions on presence in groups",
+        10,
+    ),
+    (Count::GroupedIfVersion, "conditions on etags in groups", 10),
+    (Count::GroupedIfValue, "conditions on values in groups", 6),
+    (Count::GroupedAtLeast, "lower bounds in groups", 10),
     (Count::ReadOnly, "read-only transactions under faults", 20),
     (Count::Plain, "plain strong operations", 20),
     (Count::ConditionFailed, "failed conditions", 0),
@@ -99,13 +122,15 @@ const UNIQUE_EVENTS: [(Count, &str, u64); 14] = [
 ];
 
 /// The same for runs that create a unique index.
-const CREATION_EVENTS: [(Count, &str, u64); 18] = [
+const CREATION_EVENTS: [(Count, &str, u64); 20] = [
     (Count::CreationRun, "runs", 0),
     (Count::Finished, "runs with final reads", 50),
     (Count::Ready, "ready indexes", 40),
     (Count::ReadySnapshot, "snapshots of a ready index", 5),
     (Count::Committed, "commits", 100),
-    (Count::Group, "committed groups of 2 or more", 0),
+    (Count::SecondIndex, "indexes beside another", 10),
+    (Count::Dropped, "dropped indexes", 10),
+    (Count::CreatedAgain, "indexes after a drop of all", 10),
     (Count::Unknown, "unknown outcomes", 10),
     (Count::NotUnique, "rejected duplicates", 10),
     (Count::OutdatedPlan, "outdated plans", 10),

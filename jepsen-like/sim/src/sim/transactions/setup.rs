@@ -66,7 +66,9 @@ const SHARING_CLIENTS: usize = 5;
 /// The number of clients that send bursts. Some are usually still waiting for an earlier call.
 const BURST_CLIENTS: usize = 8;
 /// The number of intervals into which bursts divide the load.
-const BURST_INTERVALS: u64 = 7;
+const BURST_INTERVALS: u64 = 12;
+/// The shortest load of a run with bursts, in microseconds.
+const BURST_LOAD_US: u64 = 18_000_000;
 
 /// The parameters of the transactions in a run.
 #[derive(Clone, Copy, Debug)]
@@ -105,7 +107,7 @@ pub(in crate::sim) struct Settings {
 }
 
 /// The probabilities of the faults that only transactions have, in permille.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Faults {
     /// A step or a call is delayed by up to four seconds.
     pub(super) stall: u64,
@@ -223,7 +225,9 @@ pub(in crate::sim) fn setup_creation(profile: Profile, random: &mut Random) -> S
     }
     if let Some(settings) = &mut setup.transactions {
         (settings.is_bank, settings.clients) = (false, 0);
-        settings.creation = Some(creation::Settings::draw(profile, random));
+        let creation = creation::Settings::draw(profile, random);
+        profile.load_us += u64::from(creation.further_changes) * creation::CHANGE_US;
+        settings.creation = Some(creation);
     }
     setup
 }
@@ -272,6 +276,7 @@ impl Settings {
     pub(in crate::sim) fn send_in_bursts(&mut self, profile: &mut Profile) {
         // With the usual number of faults, few attempts of a group would reach their commit.
         profile.fault_every_us = profile.fault_every_us.max(3_000_000);
+        profile.load_us = profile.load_us.max(BURST_LOAD_US);
         let load_us = profile.load_us;
         self.burst_every_us = Some(load_us / BURST_INTERVALS);
         (self.shares_node, self.clients, self.keys) = (true, BURST_CLIENTS, 2);
@@ -285,16 +290,11 @@ impl Settings {
         self.narrow_lost_us.is_some()
     }
 
-    /// Has enough clients that each region keeps trying, and slows them down so that they rarely contend. No coordinator stalls or stops,
-    /// because its node would not be available, and the progress check would not know that.
+    /// Has enough clients that each region keeps trying, and slows them down. The outage is the only fault, because the others stop or abort
+    /// attempts in ways that the progress check would not know.
     pub(in crate::sim) fn for_outage(self) -> Settings {
-        let faults = Faults {
-            stall: 0,
-            abandon: 0,
-            ..self.faults
-        };
         Settings {
-            faults,
+            faults: Faults::default(),
             clients: 6,
             think_us: 1_000_000,
             is_hurried: false,

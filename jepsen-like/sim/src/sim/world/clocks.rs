@@ -8,6 +8,7 @@
 //! | H4 | A node's hybrid clock is not too far ahead for its peers for more than a few seconds. |
 //! | H5 | The time that has certainly passed is not later than a majority's wall clocks, or the node's own, have shown lately. |
 //! | H6 | At the end, all nodes have established the same cluster time, and their calendar time is that of the majority. |
+//! | H7 | Cluster time then approaches calendar time at the rate of the slew, unless the clocks have jumped ahead. |
 //!
 //! Times are compared by their *lead* over the true time. The ceiling is never above the largest lead of any wall clock, and rises only at
 //! the rate of the slew, apart from a margin for skew and restarts. It steps ahead for two reasons:
@@ -43,6 +44,11 @@ const SAMPLE_US: u64 = 250_000;
 const GUESS_VALID_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
 /// The margin of all comparisons, in milliseconds. It covers the skew, the small steps that nodes follow, and the transit of heartbeats.
 const MARGIN_MS: i64 = CLOCKS_APART_MAX_MS as i64;
+
+/// The time for which H7 watches the slew, in microseconds.
+const SLEW_WATCHED_US: u64 = 40_000_000;
+/// The margin of H7, in milliseconds. A node reports a peer's time if that is later, and keeps each reading of it for several seconds.
+const SLEW_MARGIN_MS: i64 = 100;
 
 /// The state of the checks. All leads are in milliseconds.
 #[derive(Debug, Default)]
@@ -311,10 +317,43 @@ impl World {
         })
     }
 
-    /// Waits until H6 holds. Call this after the replicas have converged.
+    /// Waits until H6 holds, and checks H7. Call this after the replicas have converged.
     pub(in crate::sim) fn await_agreed_time(&mut self) {
         if let Some(text) = await_none(self, |it| first_at_any_node(it, World::disagreement)) {
-            self.invariants.report(format!("H6: {text}"));
+            return self.invariants.report(format!("H6: {text}"));
+        }
+        self.watch_slew();
+    }
+
+    /// Checks H7 at the nodes whose cluster time is far enough from calendar time.
+    fn watch_slew(&mut self) {
+        let is_counted =
+            |it: &&Node| self.topology.has(it.id) && !self.clocks.is_exempt(it.id, self.now_us);
+        let start_of = |node: &Node| {
+            let lead_ms = node.replica.as_ref()?.time_status().lead_ms;
+            let slews = lead_ms.abs() > 2 * MARGIN_MS && lead_ms > MARGIN_MS - CLOCK_JUMP_MS as i64;
+            let cluster_ms = cluster_lead_ms(node, self.now_us).filter(|_| slews)?;
+            Some((node.id, lead_ms.signum(), cluster_ms))
+        };
+        let starts: Vec<_> = self
+            .nodes
+            .values()
+            .filter(is_counted)
+            .filter_map(start_of)
+            .collect();
+        if starts.is_empty() {
+            return;
+        }
+        self.run_until(self.now_us + SLEW_WATCHED_US);
+        let least_ms = slew_ms(SLEW_WATCHED_US) - SLEW_MARGIN_MS;
+        let slow = starts.into_iter().find_map(|(id, direction, start_ms)| {
+            let end_ms = cluster_lead_ms(self.nodes.get(&id)?, self.now_us)?;
+            Some((id.0, (start_ms - end_ms) * direction)).filter(|it| it.1 < least_ms)
+        });
+        if let Some((node, moved_ms)) = slow {
+            self.invariants.report(format!(
+                "H7: the cluster time of node {node} has approached calendar time by {moved_ms} ms instead of {least_ms} ms"
+            ));
         }
     }
 

@@ -32,7 +32,7 @@ impl World {
         };
         self.steps += 1;
         if let Event::Request { request, .. } = &event {
-            self.coverage.add(request, node.now(now).monotonic);
+            self.coverage.add(request, node, now);
         }
         if self.profile.evicts {
             self.renewals.received(id, &event);

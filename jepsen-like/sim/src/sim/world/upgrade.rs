@@ -9,6 +9,7 @@ use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::{Scheduled, World};
+use crate::sim::focus::Focus;
 use crate::sim::profile::Profile;
 
 /// The share of the runs that start in an older format, in permille.
@@ -26,11 +27,15 @@ pub(in crate::sim) struct Upgrade {
 
 impl Upgrade {
     /// Decides whether the run of a seed has an upgrade. Format 6 changes nothing in the core, so most runs start in format 4.
-    pub(in crate::sim) fn draw(seed: u64, profile: &Profile) -> Option<Upgrade> {
+    pub(in crate::sim) fn draw(
+        seed: u64,
+        profile: &Profile,
+        focus: Option<Focus>,
+    ) -> Option<Upgrade> {
         let mut random = Random::new(seed ^ 0xf0a7);
         (random.chance(CHANCE) && profile.upgraded_us == 0).then(|| Upgrade {
             from: if random.chance(800) {
-                FORMAT_4
+                focus.map_or(FORMAT_4, Focus::oldest_format)
             } else {
                 FORMAT_5
             },

@@ -18,6 +18,7 @@ fn indexes_answer_queries_at_every_level_and_end_equal_to_scans() {
         Count::IndexPageWithRows,
         Count::MergedPage,
         Count::OmissionChecked,
+        Count::OmissionCovered,
     ];
     let has_all = (1..=20).any(|seed| {
         let (shape, focus) = (Some(Shape::Busy), Some(Focus::Indexes));

@@ -1,4 +1,4 @@
-//! Simulated clients send every accepted combination of command, level and option, and mix all kinds of write in one session.
+//! Simulated clients send every accepted combination of command, level and option for contended rows, and mix all kinds of write in one session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,10 +22,15 @@ fn run(seed: u64, focus: Focus) -> (Run, Coverage) {
 #[test]
 fn clients_send_every_accepted_combination() {
     let mut coverage = Coverage::default();
-    // Only the first focus has indexes. The second focus must send all other combinations.
-    for (focus, prefix) in [(Focus::Indexes, "QueryIndex"), (Focus::Reference, "")] {
+    // Only the first focus has indexes, and only the second keeps expiry times. The third must send all other combinations.
+    let searches = [
+        (Focus::Indexes, "QueryIndex"),
+        (Focus::Mixed, "KeepsTtl"),
+        (Focus::Reference, ""),
+    ];
+    for (focus, word) in searches {
         for seed in 1..=SEEDS {
-            if !coverage.missing().iter().any(|it| it.starts_with(prefix)) {
+            if !coverage.missing().iter().any(|it| it.contains(word)) {
                 break;
             }
             coverage.merge(&run(seed, focus).1);

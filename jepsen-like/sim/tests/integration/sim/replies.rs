@@ -32,6 +32,8 @@ fn replies_of_ordinary_runs_are_compared_with_the_disks() {
         Count::RequestedRegions,
         Count::DurableRegions,
         Count::Voter,
+        Count::Dependencies,
+        Count::OwnExpiry,
     ];
     assert_compares(None, &needed);
 }

@@ -301,6 +301,7 @@ mod tests {
                     source: "/email".to_owned(),
                     r#type: "string".to_owned(),
                 }],
+                key_prefix: "user/".into(),
                 unique,
                 ..v1::IndexSpec::default()
             };
@@ -325,6 +326,7 @@ mod tests {
         for is_checking in [true, false] {
             let expected = ListedUnique {
                 id: ID,
+                key_prefix: "user/".into(),
                 is_checking,
             };
             assert_eq!(listed(catalog.encode_with(&levels)), [expected]);

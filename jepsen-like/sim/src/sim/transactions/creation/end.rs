@@ -1,7 +1,6 @@
 //! The end of a run: waits for the check and the queues, and compares the final rows with the catalog and the replies (B7, B8).
 
 use super::Creation;
-use super::catalog::Check;
 use super::monitor::stored_record;
 use crate::sim::stores::await_none;
 use crate::sim::world::World;
@@ -27,14 +26,15 @@ fn creation(world: &World) -> Option<&Creation> {
 
 fn unfinished_work(world: &World) -> Option<String> {
     let creation = creation(world)?;
-    let Some(check) = world.barriers.newest_check() else {
-        return Some("the catalog does not have the index".to_owned());
-    };
-    if check.duplicates.is_none() {
-        let checks = &creation.checks;
-        return Some(format!("round {} has not ended: {checks:?}", check.round));
+    let catalog = &world.barriers.catalog;
+    if creation.has_changes_left(catalog) {
+        return Some(format!("the operator has changes left for {catalog:?}"));
     }
-    if creation.operator.is_busy(check) {
+    if catalog.checks.values().any(|it| it.duplicates.is_none()) {
+        let checks = &creation.checks;
+        return Some(format!("a check of {catalog:?} has not ended: {checks:?}"));
+    }
+    if creation.operator.is_busy(catalog) {
         return Some(format!("duplicates remain: {:?}", creation.operator));
     }
     let queue = world.nodes.values().find_map(|node| {
@@ -68,12 +68,12 @@ fn check_final_rows(world: &World) -> Vec<String> {
             values.extend(value.map(|it| (row.clone(), it)));
         }
     }
-    let check = monitor.newest_check();
-    if !check.is_some_and(Check::has_found_duplicates)
+    let checks = &monitor.catalog.checks;
+    if !checks.values().all(|it| it.has_found_duplicates())
         && let Some(duplicate) = monitor.duplicates(&values).pop()
     {
         violations.push(format!(
-            "B7: the run ends with {check:?} and empty queues, but has {duplicate:?}"
+            "B7: the run ends with {checks:?} and empty queues, but has {duplicate:?}"
         ));
     }
     violations

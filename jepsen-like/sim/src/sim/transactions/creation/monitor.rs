@@ -18,7 +18,7 @@ use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::{Command, Event};
 use hansa_consistency::version::Ballot;
 
-use super::catalog::{Check, configuration_of, is_excluded, is_strong_only, placement};
+use super::catalog::{Catalog, configuration_of, is_excluded, is_strong_only, placement};
 use crate::sim::invariants::Invariants;
 use crate::sim::node::Node;
 use crate::sim::transactions::report::{Count, Counts};
@@ -58,8 +58,8 @@ struct TrackedWrite {
 /// The plain strong writes that an acceptor had accepted when its barrier rose, and that may still be chosen.
 #[derive(Debug)]
 struct OpenVotes {
-    /// The node's life and rebalancing stage at that time.
-    period: (u64, u64),
+    /// The node's life, its rebalancing stage and the number of changes in its catalog at that time.
+    period: (u64, u64, u32),
     votes: Vec<(Row, Ballot, Bytes)>,
 }
 
@@ -69,6 +69,8 @@ pub(in crate::sim) struct BarrierMonitor {
     pub(super) rows: Vec<Row>,
     /// The newest configuration that any node has learned.
     pub(super) newest: Option<Arc<Configuration>>,
+    /// The catalog of that configuration.
+    pub(super) catalog: Catalog,
     /// The writes, by their values.
     writes: BTreeMap<Bytes, TrackedWrite>,
     /// The highest acknowledged strong version of each row.
@@ -78,11 +80,11 @@ pub(in crate::sim) struct BarrierMonitor {
     /// The configuration in which each node has last reported that it lacks no weak write.
     has_weak_writes: BTreeMap<NodeId, Arc<Configuration>>,
     open_votes: BTreeMap<NodeId, OpenVotes>,
-    /// When the barrier first ended, in microseconds, and the versions that were chosen by then.
+    /// When a barrier first ended since the catalog was last empty, in microseconds, and the versions that were chosen by then.
     ended_us: Option<u64>,
     chosen_before_end: BTreeSet<(Row, Bytes)>,
-    /// When a check first ended without duplicates, in microseconds.
-    pub(super) ready_us: Option<u64>,
+    /// When a check of each index first ended without duplicates, in microseconds.
+    pub(super) ready_us: BTreeMap<u32, u64>,
     pub(in crate::sim::transactions) counts: Counts,
     pub(super) violations: Vec<String>,
 }
@@ -127,10 +129,6 @@ impl TrackedWrite {
 }
 
 impl BarrierMonitor {
-    pub(super) fn newest_check(&self) -> Option<Check> {
-        Check::of(self.newest.as_ref()?)
-    }
-
     fn field_of(&self, value: &Bytes) -> Option<u64> {
         self.writes.get(value).map(|it| it.field)
     }
@@ -168,9 +166,9 @@ impl BarrierMonitor {
         self.has_weak_writes.insert(node, known.clone());
     }
 
-    /// Records that a check has found nothing to wait for.
-    pub(super) fn note_end(&mut self, invariants: &Invariants, now_us: u64) {
-        if self.ended_us.is_some() {
+    /// Records that the check of an index has found nothing to wait for.
+    pub(super) fn note_end(&mut self, index: u32, invariants: &Invariants, now_us: u64) {
+        if self.ended_us.is_some() || self.catalog.check(index).is_none() {
             return;
         }
         self.ended_us = Some(now_us);
@@ -225,19 +223,31 @@ impl BarrierMonitor {
         if self.newest.as_ref().map_or(0, |it| it.version) >= known.version {
             return;
         }
-        let before = self.newest_check();
+        let before = std::mem::replace(&mut self.catalog, Catalog::of(known));
         self.newest = Some(known.clone());
         for write in self.writes.values_mut() {
             write.excuse_if_abandoned(known);
         }
-        let changed = Check::of(known).filter(|it| Some(*it) != before);
-        match changed.and_then(|it| it.duplicates) {
-            Some(0) if self.ready_us.is_none() => {
-                self.ready_us = Some(now_us);
-                self.counts.add(Count::Ready);
-            }
-            Some(1..) => self.counts.add(Count::CheckFoundDuplicates),
+        let (old, new) = (before.checks.len(), self.catalog.checks.len());
+        match (old, new) {
+            _ if new < old => self.counts.add(Count::Dropped),
+            (0, 1) if before.changes > 0 => self.counts.add(Count::CreatedAgain),
+            (1, 2) => self.counts.add(Count::SecondIndex),
             _ => {}
+        }
+        self.ended_us.take_if(|_| new == 0);
+        for (&index, &check) in &self.catalog.checks {
+            match check
+                .duplicates
+                .filter(|_| before.check(index) != Some(check))
+            {
+                Some(0) if !self.ready_us.contains_key(&index) => {
+                    self.ready_us.insert(index, now_us);
+                    self.counts.add(Count::Ready);
+                }
+                Some(1..) => self.counts.add(Count::CheckFoundDuplicates),
+                _ => {}
+            }
         }
     }
 
@@ -326,10 +336,13 @@ impl BarrierMonitor {
         topology: &Topology,
         now_us: u64,
     ) {
-        let known = configuration_of(node).filter(|it| Check::of(it).is_some());
-        let (Some(known), Some(replica)) = (known, &node.replica) else {
+        let (Some(known), Some(replica)) = (configuration_of(node), &node.replica) else {
             return;
         };
+        let catalog = Catalog::of(known);
+        if catalog.is_empty() {
+            return;
+        }
         let writes = &self.writes;
         let is_open = |(row, ballot, value): &(Row, Ballot, Bytes)| {
             let write = writes.get(value);
@@ -341,7 +354,7 @@ impl BarrierMonitor {
                     voted >= *ballot && !invariants.is_chosen_with(topology, row, voted, node.id)
                 })
         };
-        let period = (node.life, known.moves.since);
+        let period = (node.life, known.moves.since, catalog.changes);
         if self.open_votes.get(&node.id).map(|it| it.period) != Some(period) {
             let mut votes = Vec::new();
             for row in &self.rows {
@@ -400,7 +413,8 @@ impl BarrierMonitor {
 
     /// Checks B5 for the values that a transaction has read.
     pub(super) fn check_snapshot(&mut self, values: &[(Row, Bytes)], started_us: u64) {
-        let Some(ready_us) = self.ready_us.filter(|it| *it < started_us) else {
+        let ready_us = (self.catalog.checks.keys()).filter_map(|it| self.ready_us.get(it).copied());
+        let Some(ready_us) = ready_us.min().filter(|it| *it < started_us) else {
             return;
         };
         if values.len() > 1 {

@@ -1,4 +1,4 @@
-//! The work of a node outside its replica: it applies the catalog, checks the index, and registers its queue of unchecked rows.
+//! The work of a node outside its replica: it applies the catalog, checks the indexes, and registers its queue of unchecked rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use hansa_consistency::unstable::index::{
 use hansa_consistency::unstable::{DiskProgress as _, Event, Reason};
 
 use super::Creation;
-use super::catalog::{Check, configuration_of, holders};
+use super::catalog::{Catalog, Check, configuration_of, holders};
 use super::operations::Kind;
 use crate::sim::node::Node;
 use crate::sim::transactions::hosts::Host;
@@ -34,12 +34,15 @@ const PROPOSE_EVERY_US: u64 = 400_000;
 struct Registrations {
     /// The numbers of the operations.
     open: Vec<usize>,
-    duplicates: u64,
+    /// The number of duplicates in each index that has any.
+    duplicates: BTreeMap<u32, u64>,
 }
 
-/// One round of the check on one node.
+/// One round of the check of an index on one node.
 #[derive(Debug, Default)]
 pub(super) struct RunningCheck {
+    /// The number of the index.
+    index: u32,
     round: u32,
     /// The latest report of each holder.
     reports: BTreeMap<NodeId, BarrierReport>,
@@ -57,8 +60,8 @@ pub(super) struct QueuedRows {
     /// The number of the last row in the queue.
     last: u64,
     registrations: Registrations,
-    /// The newest round at the time when the registrations ended with a duplicate.
-    outdated_round: Option<u32>,
+    /// The newest catalog at the time when the registrations ended.
+    outdated: Option<Catalog>,
 }
 
 /// A node's report, if all of its writes are durable.
@@ -85,37 +88,42 @@ impl Creation {
         let Some(applied) = self.applied.get(&host).cloned() else {
             return;
         };
-        let Some(check) = Check::of(&applied) else {
-            return;
+        let catalog = Catalog::of(&applied);
+        let is_running = |index: u32, round: u32| {
+            catalog.check(index) == Some(Check::running(round))
+                && holders(&applied).first() == Some(&host.node)
         };
-        let running = self.checks.remove(&host);
-        if check.duplicates.is_none() && holders(&applied).first() == Some(&host.node) {
-            let mut running = running
-                .filter(|it| it.round == check.round)
-                .unwrap_or_default();
-            running.round = check.round;
+        self.checks
+            .retain(|key, it| key.0 != host || is_running(it.index, it.round));
+        for (&index, check) in catalog
+            .checks
+            .iter()
+            .filter(|it| is_running(*it.0, it.1.round))
+        {
+            let mut running = self.checks.remove(&(host, index)).unwrap_or_default();
+            (running.index, running.round) = (index, check.round);
             self.advance_check(world, host, &applied, &mut running);
             let is_complete = running.has_barrier_ended
                 && running.scan.is_none()
                 && running.registrations.open.is_empty();
-            if is_complete && Check::of(&known) == Some(check) {
-                let duplicates = Some(running.registrations.duplicates);
+            let current = Catalog::of(&known);
+            if is_complete && current.check(index) == Some(*check) {
                 let ended = Check {
-                    duplicates,
-                    ..check
+                    duplicates: Some(running.registrations.duplicates.values().sum()),
+                    ..*check
                 };
-                self.propose(world, host, ended.change());
+                self.propose(world, host, current.set_check(index, ended));
             }
-            self.checks.insert(host, running);
+            self.checks.insert((host, index), running);
         }
         self.advance_queue(world, host, &known);
     }
 
     fn apply(&mut self, world: &mut World, host: Host, known: Arc<Configuration>) {
-        let index = Check::of(&known).map(|it| it.index(world.shards()).index);
+        let indexes = Catalog::of(&known).indexes(world.shards());
         let list = IndexList {
             version: known.version,
-            indexes: Vec::from_iter(index),
+            indexes: indexes.into_iter().map(|it| it.index).collect(),
             secret: (self.random.below(u64::MAX), self.random.below(u64::MAX)),
         };
         self.applied.insert(host, known);
@@ -148,11 +156,11 @@ impl Creation {
         if !check.has_barrier_ended && self.poll_barrier(world, host, applied, check) {
             check.has_barrier_ended = true;
             let (invariants, now_us) = (&world.invariants, world.now_us);
-            world.barriers.note_end(invariants, now_us);
+            world.barriers.note_end(check.index, invariants, now_us);
             check.scan = Some(self.start(world, host, Kind::Scan(0, None)));
         }
         if let Some(number) = check.scan {
-            check.scan = self.advance_scan(world, host, number, &mut check.registrations);
+            check.scan = self.advance_scan(world, host, number, check);
         }
         self.advance_registrations(world, host, &mut check.registrations);
     }
@@ -195,7 +203,7 @@ impl Creation {
         world: &mut World,
         host: Host,
         number: usize,
-        registrations: &mut Registrations,
+        check: &mut RunningCheck,
     ) -> Option<usize> {
         let operation = &self.operations[number];
         let (kind, result) = (operation.kind.clone(), operation.result(world.now_us));
@@ -206,8 +214,9 @@ impl Creation {
         };
         let (found, next) = (operation.found.clone(), operation.next.clone());
         for (row, value) in found {
-            let first = self.start(world, host, Kind::FirstRegistration(row, value));
-            registrations.open.push(first);
+            let first = Kind::FirstRegistration(check.index, row, value);
+            let first = self.start(world, host, first);
+            check.registrations.open.push(first);
         }
         let shard = shard + u16::from(next.is_none());
         (shard < world.shards()).then(|| self.start(world, host, Kind::Scan(shard, next)))
@@ -225,12 +234,12 @@ impl Creation {
                     world.barriers.counts.add(Count::Registered);
                     continue;
                 }
-                (Some(Err(Reason::NotUnique)), _) => {
-                    all.duplicates += 1;
+                (Some(Err(Reason::NotUnique)), Kind::Registration(index, _)) => {
+                    *all.duplicates.entry(index).or_default() += 1;
                     continue;
                 }
-                (Some(Err(Reason::ConditionFailed)), Kind::FirstRegistration(row, _)) => {
-                    Kind::Registration(row)
+                (Some(Err(Reason::ConditionFailed)), Kind::FirstRegistration(index, row, _)) => {
+                    Kind::Registration(index, row)
                 }
                 (Some(Err(_)), kind) => kind,
             };
@@ -245,16 +254,25 @@ impl Creation {
         };
         self.advance_registrations(world, host, &mut queued.registrations);
         let mut is_done = queued.registrations.open.is_empty();
-        if is_done && queued.registrations.duplicates > 0 {
+        if is_done && !queued.registrations.duplicates.is_empty() {
             // The node's own catalog can be behind, and a round that it has not learned of may already have passed the row.
-            let newest = world.barriers.newest_check().map_or(0, |it| it.round);
-            let outdated = *queued.outdated_round.get_or_insert(newest);
-            let round = Check::of(known).map_or(0, |it| it.round);
-            is_done = round > outdated;
-            if is_done {
-                world.barriers.counts.add(Count::DuplicateNoticed);
-            } else if round == outdated {
-                self.propose(world, host, Check::running(round + 1).change());
+            let newest = || world.barriers.catalog.clone();
+            let (outdated, current) = (
+                queued.outdated.get_or_insert_with(newest),
+                Catalog::of(known),
+            );
+            let unrestarted = queued.registrations.duplicates.keys().find_map(|&index| {
+                let (round, last) = (current.check(index)?.round, outdated.check(index)?.round);
+                (round <= last).then_some((index, round, last))
+            });
+            is_done = unrestarted.is_none();
+            match unrestarted {
+                None => world.barriers.counts.add(Count::DuplicateNoticed),
+                Some((index, round, last)) if round == last => {
+                    let restart = current.set_check(index, Check::running(round + 1));
+                    self.propose(world, host, restart);
+                }
+                Some(_) => {}
             }
         }
         if is_done {
@@ -267,20 +285,26 @@ impl Creation {
 
     /// Starts to register the first rows of a node's queue, unless the queue is empty or damaged.
     fn register_queued_rows(&mut self, world: &mut World, host: Host) -> Option<QueuedRows> {
-        let disk = &world.nodes[&host.node].disk;
-        let queued = unchecked_rows(disk, KEYSPACE, QUEUED_ROWS_MAX).ok()?;
+        let node = &world.nodes[&host.node];
+        // The replica may have queued rows for an index that the node has not applied yet.
+        if configuration_of(node) != self.applied.get(&host) {
+            return None;
+        }
+        let queued = unchecked_rows(&node.disk, KEYSPACE, QUEUED_ROWS_MAX).ok()?;
         let last = queued.last()?.number;
         let rows: BTreeSet<Row> = queued.into_iter().map(|it| it.row).collect();
         let mut registrations = Registrations::default();
         for row in rows {
             world.barriers.counts.add(Count::QueuedRow);
-            let number = self.start(world, host, Kind::Registration(row));
-            registrations.open.push(number);
+            for index in self.applied_catalog(host).numbers() {
+                let number = self.start(world, host, Kind::Registration(index, row.clone()));
+                registrations.open.push(number);
+            }
         }
         Some(QueuedRows {
             last,
             registrations,
-            outdated_round: None,
+            outdated: None,
         })
     }
 }

@@ -12,7 +12,7 @@ use hansa_consistency::unstable::transaction::{Call, Committed, Failed, Item, It
 use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 
 use super::Creation;
-use super::catalog::{Check, configuration_of};
+use super::catalog::{Catalog, configuration_of};
 use super::monitor::{Method, stored_field};
 use crate::sim::sdk::Sdk;
 use crate::sim::transactions::hosts::Host;
@@ -40,10 +40,10 @@ pub(super) enum Kind {
     Snapshot,
     /// Reads a page of the shard with this index at level strong, from its start or from a storage key.
     Scan(u16, Option<Bytes>),
-    /// Creates the owner row of a scanned value.
-    FirstRegistration(Row, Bytes),
-    /// Makes a row the owner of its value with a transaction.
-    Registration(Row),
+    /// Creates the owner row of a scanned value, in the index with this number.
+    FirstRegistration(u32, Row, Bytes),
+    /// Makes a row the owner of its value with a transaction, in the index with this number.
+    Registration(u32, Row),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -136,16 +136,16 @@ fn scan(index: u16, from: Option<Bytes>) -> Command {
 }
 
 impl Creation {
-    /// The check in the catalog that a node has applied.
-    pub(super) fn applied_check(&self, host: Host) -> Option<Check> {
-        Check::of(self.applied.get(&host)?)
+    pub(super) fn applied_catalog(&self, host: Host) -> Catalog {
+        let applied = self.applied.get(&host);
+        applied.map(|it| Catalog::of(it)).unwrap_or_default()
     }
 
     /// Starts an operation at a running node, and returns its number.
     pub(super) fn start(&mut self, world: &mut World, host: Host, kind: Kind) -> usize {
         let number = self.operations.len();
-        let within_us = match (&kind, self.applied_check(host)) {
-            (Kind::Put(_, _, Method::Strong), None) => self
+        let within_us = match &kind {
+            Kind::Put(_, _, Method::Strong) if self.applied_catalog(host).is_empty() => self
                 .random
                 .between(PLAIN_DEADLINE_US.0, PLAIN_DEADLINE_US.1),
             _ => PATIENCE_US,
@@ -171,31 +171,37 @@ impl Creation {
 
     fn plan(&mut self, world: &mut World, number: usize) {
         let host = self.operations[number].host;
-        let index = self.applied_check(host).map(|it| it.index(world.shards()));
+        let mut indexes = self.applied_catalog(host).indexes(world.shards());
         let operation = &mut self.operations[number];
+        if let Kind::FirstRegistration(index, ..) | Kind::Registration(index, _) = operation.kind {
+            indexes.retain(|it| it.index.id.number == index);
+            if indexes.is_empty() {
+                // A dropped index needs no registration.
+                return operation.end(world.now_us, None);
+            }
+        }
         operation.plans += 1;
         operation.status = Status::Sent;
-        operation.has_duplicates = index.as_ref().is_some_and(|it| it.has_duplicates);
+        operation.has_duplicates = indexes.iter().any(|it| it.has_duplicates);
         let request = |command, level| Request::new(command, level, Duration::ZERO);
         let items: Vec<Item> = match operation.kind.clone() {
             Kind::Put(row, field, method) => {
-                return self.plan_put(world, number, row, field, method, index);
+                return self.plan_put(world, number, row, field, method, indexes);
             }
             Kind::Scan(shard, from) => {
                 return self.send(world, number, request(scan(shard, from), Level::Strong));
             }
-            Kind::FirstRegistration(row, value) => {
+            Kind::FirstRegistration(_, row, value) => {
                 let times = (Hlc::ZERO, Hlc::ZERO);
-                let first =
-                    index.and_then(|it| it.first_registration(&row, &value, times, Duration::ZERO));
+                let first = indexes[0].first_registration(&row, &value, times, Duration::ZERO);
                 let first = first.unwrap_or_else(|| unreachable!("the index includes every value"));
                 return self.send(world, number, first);
             }
             Kind::Delete(row) => vec![write(&row, ItemChange::Delete)],
             Kind::Snapshot => self.rows.iter().cloned().map(read).collect(),
-            Kind::Registration(row) => vec![read(row)],
+            Kind::Registration(_, row) => vec![read(row)],
         };
-        self.transact(world, number, items, index);
+        self.transact(world, number, items, indexes);
     }
 
     fn plan_put(
@@ -205,10 +211,10 @@ impl Creation {
         row: Row,
         field: u64,
         method: Method,
-        index: Option<UniqueIndex>,
+        indexes: Vec<UniqueIndex>,
     ) {
-        let method = match (method, &index) {
-            (Method::Strong, Some(_)) => Method::Transaction,
+        let method = match method {
+            Method::Strong if !indexes.is_empty() => Method::Transaction,
             _ => method,
         };
         let operation = &mut self.operations[number];
@@ -218,9 +224,9 @@ impl Creation {
         operation.value = Some(value.clone());
         world.barriers.track(&value, &row, field, method);
         let (node, id) = (&world.nodes[&operation.host.node], operation.id);
-        let knows_index = configuration_of(node).is_some_and(|it| Check::of(it).is_some());
-        if knows_index && index.is_none() {
-            let cause = "a plan without the index that its replica knew";
+        let planned: Vec<u32> = indexes.iter().map(|it| it.index.id.number).collect();
+        if configuration_of(node).is_some_and(|it| Catalog::of(it).numbers() != planned) {
+            let cause = "a plan with other indexes than its replica knew";
             world.barriers.forbid(&value, cause);
         }
         let level = match method {
@@ -232,7 +238,7 @@ impl Creation {
                 let rivals = self.rows.iter().filter(|it| **it != row).filter(has_value);
                 let mut items = vec![write(&row, ItemChange::Put(value))];
                 items.extend(rivals.cloned().map(read));
-                return self.transact(world, number, items, index);
+                return self.transact(world, number, items, indexes);
             }
         };
         let request = Request {
@@ -261,15 +267,15 @@ impl Creation {
         world: &mut World,
         number: usize,
         items: Vec<Item>,
-        index: Option<UniqueIndex>,
+        indexes: Vec<UniqueIndex>,
     ) {
         let catalog = self.catalog_version(self.operations[number].host);
         let operation = &mut self.operations[number];
         let left = Duration::from_micros(operation.deadline_us - world.now_us);
         let call = Call {
-            unique: Vec::from_iter(index),
+            unique: indexes,
             catalog,
-            registers_owners: matches!(operation.kind, Kind::Registration(_)),
+            registers_owners: matches!(operation.kind, Kind::Registration(..)),
             request_id: Some(operation.id),
             digest: number as u64 + 1,
             ..Call::new(items.iter().map(Item::target).collect(), left)

@@ -1,4 +1,4 @@
-//! The operator makes the keyspace `strong_only`, creates the index, and removes the duplicates that a check finds.
+//! The operator makes the keyspace `strong_only`, creates and drops indexes, and removes the duplicates that a check finds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use hansa_consistency::configuration::{Change, Configuration};
 use hansa_consistency::key::Row;
 use hansa_consistency::topology::{Mixing, Topology};
 
-use super::Creation;
-use super::catalog::{Check, configuration_of, is_strong_only};
+use super::catalog::{Catalog, Check, configuration_of, is_strong_only};
 use super::monitor::{Duplicate, Method};
 use super::operations::Kind;
 use super::workload::SHARED_ROWS;
+use super::{CHANGE_US, Creation};
 use crate::sim::transactions::hosts::Host;
 use crate::sim::transactions::report::Count;
 use crate::sim::transactions::unique::KEYSPACE;
@@ -25,6 +25,8 @@ const LISTINGS_MAX: u32 = 6;
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     next_proposal_us: u64,
+    /// The number of changes in the newest catalog, and the time of the next change in microseconds.
+    next_change: (u32, u64),
     cleanup: Cleanup,
     listings: u32,
 }
@@ -39,15 +41,15 @@ enum Cleanup {
     Removing(usize, Duplicate),
     /// A third row tries to take the value, which the second row still has.
     Taking(usize),
-    /// The operator proposes the round after this one.
-    Restarting(u32),
+    /// The operator proposes the next round for the index with this number and check.
+    Restarting(u32, Check),
 }
 
 impl Operator {
-    /// Whether the operator has work left while the catalog has this check.
-    pub(super) fn is_busy(&self, check: Check) -> bool {
+    /// Whether the operator has duplicates left to remove under this catalog.
+    pub(super) fn is_busy(&self, catalog: &Catalog) -> bool {
         !matches!(self.cleanup, Cleanup::Idle)
-            || (check.has_found_duplicates() && self.listings < LISTINGS_MAX)
+            || (catalog.violated().is_some() && self.listings < LISTINGS_MAX)
     }
 }
 
@@ -68,13 +70,32 @@ impl Creation {
         let Some(newest) = world.barriers.newest.clone() else {
             return self.request_change(world, hosts, Change::DefaultLevels("empty".into()));
         };
-        let change = match (Check::of(&newest), is_strong_only(&newest)) {
-            (Some(check), _) => return self.clean_up(world, hosts, check),
-            (None, false) if now_us >= settings.strong_only_us => make_strong_only(&newest),
-            (None, true) if now_us >= settings.index_us => Check::running(0).change(),
-            (None, _) => return,
+        let catalog = Catalog::of(&newest);
+        if self.operator.next_change.0 < catalog.changes {
+            let pause_us = self.random.below(3 * CHANGE_US);
+            self.operator.next_change = (catalog.changes, now_us + pause_us);
+        }
+        let is_due = now_us >= settings.index_us.max(self.operator.next_change.1);
+        let change = match is_strong_only(&newest) {
+            false if now_us >= settings.strong_only_us => make_strong_only(&newest),
+            true if is_due && self.has_changes_left(&catalog) => self.draw_change(catalog),
+            _ => return self.clean_up(world, hosts, catalog),
         };
         self.request_change(world, hosts, change);
+    }
+
+    pub(super) fn has_changes_left(&self, catalog: &Catalog) -> bool {
+        catalog.changes <= self.settings.further_changes || catalog.is_empty()
+    }
+
+    /// Creates an index or drops one. The catalog has at most two.
+    fn draw_change(&mut self, catalog: Catalog) -> Change {
+        let numbers = catalog.numbers();
+        let drops = numbers.len() > 1 || self.random.chance(500);
+        match self.random.pick(&numbers).filter(|_| drops) {
+            Some(number) => catalog.drop_index(*number),
+            None => catalog.create_index(),
+        }
     }
 
     /// Proposes a change of the newest configuration at a node that knows it.
@@ -95,8 +116,8 @@ impl Creation {
         }
     }
 
-    fn clean_up(&mut self, world: &mut World, hosts: &[Host], check: Check) {
-        let (is_busy, now_us) = (self.operator.is_busy(check), world.now_us);
+    fn clean_up(&mut self, world: &mut World, hosts: &[Host], catalog: Catalog) {
+        let (is_busy, now_us) = (self.operator.is_busy(&catalog), world.now_us);
         let result = |number: usize| self.operations[number].result(now_us);
         self.operator.cleanup = match &self.operator.cleanup {
             Cleanup::Idle if is_busy => self.list_duplicates(world, hosts),
@@ -107,14 +128,15 @@ impl Creation {
                 return;
             }
             &Cleanup::Listing(number) if result(number) == Some(Ok(())) => {
-                self.remove_duplicate(world, number, check)
+                self.remove_duplicate(world, number, &catalog)
             }
             Cleanup::Removing(number, duplicate) if result(*number) == Some(Ok(())) => {
                 let (host, duplicate) = (self.operations[*number].host, duplicate.clone());
                 self.take_duplicated_value(world, host, &duplicate)
             }
-            &Cleanup::Restarting(round) if round == check.round => {
-                return self.request_change(world, hosts, Check::running(round + 1).change());
+            &Cleanup::Restarting(index, check) if catalog.check(index) == Some(check) => {
+                let restart = catalog.set_check(index, Check::running(check.round + 1));
+                return self.request_change(world, hosts, restart);
             }
             _ => Cleanup::Idle,
         };
@@ -122,10 +144,7 @@ impl Creation {
 
     fn list_duplicates(&mut self, world: &mut World, hosts: &[Host]) -> Cleanup {
         let host = self.random.pick(hosts).copied();
-        let is_informed = |it: &Host| {
-            self.applied_check(*it)
-                .is_some_and(Check::has_found_duplicates)
-        };
+        let is_informed = |it: &Host| self.applied_catalog(*it).violated().is_some();
         match host.filter(is_informed) {
             Some(host) => Cleanup::Listing(self.start(world, host, Kind::Snapshot)),
             None => Cleanup::Idle,
@@ -133,12 +152,20 @@ impl Creation {
     }
 
     /// Deletes or changes one row of a listed duplicate, or starts the next round if the list is empty.
-    fn remove_duplicate(&mut self, world: &mut World, listing: usize, check: Check) -> Cleanup {
+    fn remove_duplicate(
+        &mut self,
+        world: &mut World,
+        listing: usize,
+        catalog: &Catalog,
+    ) -> Cleanup {
         self.operator.listings += 1;
         let listing = &self.operations[listing];
         let host = listing.host;
         let Some(mut duplicate) = world.barriers.duplicates(&listing.found).pop() else {
-            return Cleanup::Restarting(check.round);
+            let violated = catalog.violated();
+            return violated.map_or(Cleanup::Idle, |(index, check)| {
+                Cleanup::Restarting(index, check)
+            });
         };
         if !host.is_running(world) {
             return Cleanup::Idle;

@@ -6,7 +6,7 @@ use hansa_consistency::key::NodeId;
 use hansa_jepsen_check::nemesis::{Action, Data};
 
 use super::Creation;
-use super::catalog::{Check, configuration_of, is_strong_only};
+use super::catalog::{Catalog, configuration_of, is_strong_only};
 use super::monitor::{Method, stored_field};
 use super::operations::Kind;
 use crate::sim::transactions::hosts::Host;
@@ -27,7 +27,7 @@ const COMMON_VALUES: u64 = 2;
 const INDEXED_COLLISION_PERMILLE: u64 = 400;
 /// The chance per tick of a snapshot, once the index has been ready.
 const SNAPSHOT_PERMILLE: u64 = 60;
-/// The chance per tick of an additional write at a node that is cut off, or that has not applied the index yet.
+/// The chance per tick of an additional write at a node that is cut off, or that has not applied a change of the indexes yet.
 const EXTRA_WRITE_PERMILLE: u64 = 250;
 /// The duration of the burst of strong writes before and after the cut, in microseconds.
 const BURST_US: (u64, u64) = (600_000, 300_000);
@@ -69,9 +69,9 @@ impl Creation {
         let Some(row) = self.random.pick(&self.rows[rows]).cloned() else {
             return;
         };
-        let permille = match self.applied_check(host) {
-            Some(_) => INDEXED_COLLISION_PERMILLE,
-            None => self.settings.collision_permille,
+        let permille = match self.applied_catalog(host).is_empty() {
+            true => self.settings.collision_permille,
+            false => INDEXED_COLLISION_PERMILLE,
         };
         let field = match self.random.chance(permille) {
             true => self.random.below(COMMON_VALUES),
@@ -101,12 +101,12 @@ impl Creation {
                 }
             }
         }
-        if world.barriers.ready_us.is_some() && self.random.chance(SNAPSHOT_PERMILLE) {
+        if !world.barriers.ready_us.is_empty() && self.random.chance(SNAPSHOT_PERMILLE) {
             self.start(world, host, Kind::Snapshot);
         }
         let known = configuration_of(&world.nodes[&host.node]);
-        let lags =
-            known.is_some_and(|it| Check::of(it).is_some()) && self.applied_check(host).is_none();
+        let lags = known
+            .is_some_and(|it| Catalog::of(it).numbers() != self.applied_catalog(host).numbers());
         if lags && self.random.chance(EXTRA_WRITE_PERMILLE) {
             self.put(world, host, SHARED_ROWS, Method::Strong);
         }
@@ -117,7 +117,7 @@ impl Creation {
         self.cut_off_writes(world, hosts);
         match self.faults.wiped {
             Some(wiped) => self.write_after_wipe(world, hosts, wiped),
-            None if self.settings.wipes && world.barriers.ready_us.is_some() => {
+            None if self.settings.wipes && !world.barriers.ready_us.is_empty() => {
                 self.wipe(world, hosts);
             }
             None => {}

@@ -1,10 +1,12 @@
 //! The members, rows and writes of one attempt, and the checks that need no other attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
+use hansa_consistency::session::Context;
 use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
 
@@ -16,6 +18,7 @@ pub(in crate::sim::transactions) struct Member {
     pub(in crate::sim::transactions) id: TransactionId,
     /// The row in which a retry looks for the outcome. `None` in a regional keyspace.
     pub(in crate::sim::transactions) record: Option<Row>,
+    pub(in crate::sim::transactions) token: Context,
 }
 
 /// The versions that one execution of a prepare gives its writes. A prepare gets other versions in each ballot that executes it.
@@ -47,6 +50,8 @@ pub(super) struct PreparedWrite {
     pub(super) value: Option<Bytes>,
     /// The earliest expiry time that any execution of the prepare gave the value.
     pub(super) expires_at: Option<Hlc>,
+    /// The time from the value's timestamp to its expiry.
+    pub(super) lifetime: Option<Duration>,
     pub(super) is_published: bool,
     keeps_ttl: bool,
 }
@@ -57,6 +62,7 @@ impl PreparedRow {
             id,
             value: value.clone(),
             expires_at: None,
+            lifetime: None,
             is_published: false,
             keeps_ttl,
         };
@@ -89,6 +95,9 @@ impl PreparedRow {
         for (write, (_, state)) in self.writes.iter_mut().zip(states) {
             let expiry = state.expires_at();
             write.expires_at = Some(write.expires_at.map_or(expiry, |it| it.min(expiry)));
+            let written = state.stamp().filter(|_| expiry != Hlc::ZERO);
+            write.lifetime =
+                written.map(|it| Duration::from_millis(expiry.ms().saturating_sub(it.hlc.ms())));
             let kept = before.filter(|it| write.keeps_ttl && it.bytes().is_some());
             if kept.is_some_and(|it| it.expires_at() != expiry) {
                 return Some("T10: a write has not kept the expiry");

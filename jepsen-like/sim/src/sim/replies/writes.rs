@@ -1,0 +1,96 @@
+//! The property `logged_writes`: the log entry of an acknowledged write has what its request asked for.
+//!
+//! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else.
+//! - W2: a register's value expires after the request's time to live, or else after the keyspace's.
+//! - W3: with `keeps_ttl`, a `strong` write has the expiry of a value that it can have replaced.
+//!
+//! Any attempt of a request can have caused the entry, so W1 accepts the token of each attempt. `transactions/ledger.rs` checks the entries
+//! of transactions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hansa_consistency::key::Row;
+use hansa_consistency::replica::inspection;
+use hansa_consistency::request::Level;
+use hansa_consistency::session::Context;
+use hansa_consistency::unstable::{Answer, Command, Reply};
+use hansa_consistency::value::State;
+use hansa_consistency::version::Tag;
+
+use super::entries::{LoggedEntry, covers};
+use super::{Comparison, Count};
+
+impl Comparison<'_> {
+    /// Checks a successful reply. `entries` are those that may be the request's own.
+    pub(super) fn check_logged_write(&mut self, reply: &Reply, entries: &[Arc<LoggedEntry>]) {
+        if matches!(self.request.command, Command::Intent(..)) {
+            return;
+        }
+        self.check_dependencies(entries);
+        if let Command::Put(row, _) | Command::CompareAndSet(row, _, Some(_)) =
+            &self.request.command
+            && let Answer::Written { etag, .. } = &reply.answer
+            && self.is_register(row)
+        {
+            // The entry of a strong write can have a later version instead.
+            let mut states = entries.iter().filter_map(|it| it.change_of(row));
+            if let Some(change) = states.find(|it| it.state.etag() == *etag) {
+                self.check_expiry(row, &change.state);
+            }
+        }
+    }
+
+    fn check_dependencies(&mut self, entries: &[Arc<LoggedEntry>]) {
+        let (facts, request) = (self.facts, self.request);
+        let tokens = facts.tokens_of(request);
+        let matches = |deps: &Context, token: &Context| {
+            covers(deps, token) && (request.level == Level::Strong || covers(token, deps))
+        };
+        let deps: Vec<&Context> = entries.iter().map(|it| &it.entry.deps).collect();
+        let holds = (tokens.iter()).any(|token| deps.iter().any(|it| matches(it, token)));
+        self.require(Count::Dependencies, holds, || {
+            format!("the write was logged with the dependencies {deps:?}")
+        });
+    }
+
+    fn check_expiry(&mut self, row: &Row, state: &State) {
+        let (request, Some(stamp)) = (self.request, state.stamp()) else {
+            return;
+        };
+        let keyspace = inspection::topology(self.replica).keyspace(row.shard().keyspace);
+        let default = keyspace
+            .filter(|_| !row.is_internal())
+            .and_then(|it| it.ttl);
+        let after = |ttl: Duration| stamp.hlc.ms() + ttl.as_millis() as u64;
+        let (own, expiry) = (
+            request.ttl.or(default).map_or(0, after),
+            state.expires_at().ms(),
+        );
+        if !request.keeps_ttl {
+            return self.require(Count::OwnExpiry, expiry == own, || {
+                format!("{state:?} does not expire at {own} ms")
+            });
+        }
+        let logged = self.facts.entries.of_row(row).iter();
+        let replaced: Vec<&State> = logged
+            .filter_map(|it| Some(&it.change_of(row)?.state))
+            .filter(|it| it.strong_version() + 1 == stamp.strong_version)
+            .collect();
+        // The previous strong version has no entry if the same ballot has replaced it.
+        let is_strong = |it: &&State| {
+            it.stamp()
+                .is_some_and(|it| matches!(it.tag, Tag::Strong(..)))
+        };
+        if request.level == Level::Strong && replaced.iter().any(is_strong) {
+            let kept = |it: &&State| match it.is_found(stamp.hlc) {
+                true => it.expires_at().ms(),
+                false => own,
+            };
+            let holds = replaced.iter().map(kept).any(|it| it == expiry);
+            self.require(Count::KeptExpiry, holds, || {
+                format!("{state:?} has not kept the expiry of any of {replaced:?}")
+            });
+        }
+    }
+}
