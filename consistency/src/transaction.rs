@@ -180,8 +180,9 @@ pub struct Call {
     pub context: Context,
     /// The client's ID for the transaction, which makes a retry safe.
     pub request_id: Option<RequestId>,
-    /// A digest of the conditions and changes. A call that finds the record of another digest is rejected instead of replayed.
-    pub digest: u64,
+    /// The digests of the conditions and changes in two stored formats. A record gets the first. A call that finds a record with neither is
+    /// rejected instead of replayed.
+    pub digests: [u64; 2],
     /// Whether an earlier call may have had the same request ID.
     pub may_be_retry: bool,
     /// Whether the reply must have etags also if it is replayed. The call then fails if it cannot reach the rows.
@@ -221,7 +222,7 @@ impl Call {
             registers_owners: false,
             context: Context::new(),
             request_id: None,
-            digest: 0,
+            digests: [0; 2],
             may_be_retry: false,
             needs_etags: false,
             deadline,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Observed, Target, Verdict, Write};
 use crate::key::Row;
@@ -69,23 +69,32 @@ impl Item {
         )
     }
 
-    /// A digest of the row, the condition and the change. It is part of stored format 4.
-    pub fn digest(&self) -> u64 {
-        let hash = xxh3_64_with_seed;
+    /// Two digests of the row, the condition and the change: that of stored format 4, and that of stored format 6. The first can be equal
+    /// for different items with values of three bytes, because nearby seeds only permute such inputs.
+    pub fn digests(&self) -> [u64; 2] {
+        let hash = |bytes: &[u8], kind: u64| [kind, xxh3_64_with_seed(bytes, kind)];
         let condition = match &self.condition {
-            None => 0,
+            None => [0; 2],
             Some(Condition::Found(found)) => hash(&[u8::from(*found)], 1),
             Some(Condition::Etag(etag)) => hash(etag, 2),
             Some(Condition::Value(value)) => hash(value, 3),
             Some(Condition::AtLeast(least)) => hash(&least.to_le_bytes(), 4),
         };
         let change = match &self.change {
-            None => 0,
+            None => [0; 2],
             Some(ItemChange::Put(value)) => hash(value, 5),
             Some(ItemChange::Delete) => hash(&[], 6),
             Some(ItemChange::Add(amount)) => hash(&amount.to_le_bytes(), 7),
         };
-        hash(self.row.as_bytes(), condition ^ change)
+        let parts = [condition, change].map(|it| it.map(u64::to_le_bytes));
+        let both = xxh3_64(parts.as_flattened().as_flattened());
+        [condition[1] ^ change[1], both].map(|seed| xxh3_64_with_seed(self.row.as_bytes(), seed))
+    }
+
+    /// The sums of the digests of several items, which do not depend on their order.
+    pub fn sum_of_digests<'a>(items: impl IntoIterator<Item = &'a Item>) -> [u64; 2] {
+        let add = |sums: [u64; 2], it: [u64; 2]| [0, 1].map(|at| sums[at].wrapping_add(it[at]));
+        items.into_iter().map(Item::digests).fold([0; 2], add)
     }
 
     fn evaluate(&self, current: &Observed) -> Result<Option<Write>, Reason> {

@@ -31,7 +31,7 @@ pub(super) struct TransactionRecord {
     pub(super) row: Row,
     /// The positions of the targets, sorted by row.
     sorted: Vec<usize>,
-    digest: u64,
+    digests: [u64; 2],
 }
 
 /// The value of a record.
@@ -39,7 +39,7 @@ pub(super) struct TransactionRecord {
 struct RecordValue {
     /// The ID under which the transaction has committed.
     id: TransactionId,
-    /// A digest of the rows and of [`Call::digest`], which reveals a reused request ID.
+    /// A digest of the rows and of one of [`Call::digests`], which reveals a reused request ID.
     digest: u64,
     /// The failed targets, each as its position among the sorted rows and the name of its reason.
     failed: Vec<(u64, Bytes)>,
@@ -59,8 +59,9 @@ impl TransactionRecord {
         };
         Ok(TransactionRecord {
             row: record_row(lowest.shard(), session, seq),
-            digest: rows.keys().fold(call.digest, |seed, row| {
-                xxh3_64_with_seed(row.as_bytes(), seed)
+            digests: call.digests.map(|digest| {
+                let add = |seed, row: &&Row| xxh3_64_with_seed(row.as_bytes(), seed);
+                rows.keys().fold(digest, add)
             }),
             sorted: rows.into_values().collect(),
         })
@@ -71,7 +72,7 @@ impl TransactionRecord {
         TransactionRecord {
             row: record_row(shard, session, seq),
             sorted: Vec::new(),
-            digest: 0,
+            digests: [0; 2],
         }
     }
 
@@ -85,7 +86,7 @@ impl TransactionRecord {
             Verdict::Commit(_) => Vec::new(),
             Verdict::Fail(failed) => failed.iter().filter_map(stored).collect(),
         };
-        let digest = self.digest;
+        let [digest, _] = self.digests;
         RecordValue { id, digest, failed }.to_record()
     }
 
@@ -98,7 +99,9 @@ impl TransactionRecord {
         };
         let mut failed: Vec<_> = value.failed.iter().map(target).collect::<Option<_>>()?;
         failed.sort_unstable();
-        (value.digest == self.digest).then_some((value.id, failed))
+        self.digests
+            .contains(&value.digest)
+            .then_some((value.id, failed))
     }
 }
 
@@ -119,3 +122,62 @@ impl Encode for RecordValue {
 
 #[cfg(test)]
 crate::codec::round_trip::round_trip_tests!(RecordValue);
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::transaction::Target;
+
+    #[test]
+    fn record_digest_depends_on_the_call_and_on_each_row_but_not_on_their_order() {
+        let digest = |digest: u64, rows: &[usize]| {
+            let target = |number: &usize| Target {
+                row: Row::numbered(*number, 8),
+                reads: true,
+                writes: true,
+            };
+            let targets = rows.iter().map(target).collect();
+            let call = Call {
+                digests: [digest; 2],
+                ..Call::new(targets, Duration::ZERO)
+            };
+            TransactionRecord::new(&call, 1, 2).unwrap().digests[0]
+        };
+        let sets: [&[usize]; 6] = [&[0], &[1], &[0, 1], &[0, 2], &[1, 2], &[0, 1, 2]];
+        let all = [7 << 40, 9 << 50]
+            .into_iter()
+            .flat_map(|it| sets.map(|rows| digest(it, rows)));
+        assert_eq!(all.collect::<BTreeSet<u64>>().len(), 12);
+        assert_eq!(digest(7, &[0, 1]), digest(7, &[1, 0]));
+    }
+
+    #[test]
+    fn record_is_replayed_across_a_switch_of_the_stored_format() {
+        let record = |digests: [u64; 2]| {
+            let target = Target {
+                row: Row::numbered(0, 8),
+                reads: true,
+                writes: true,
+            };
+            let call = Call {
+                digests,
+                ..Call::new(vec![target], Duration::ZERO)
+            };
+            TransactionRecord::new(&call, 1, 2).unwrap()
+        };
+        let id = TransactionId {
+            started: crate::clock::Hlc(1),
+            session: 1,
+            seq: 2,
+        };
+        let stored = record([6, 4]).encode(id, &Verdict::Commit(Vec::new()));
+        let is_replayed = |digests| record(digests).decode(&stored).is_some();
+        assert_eq!(
+            [[6, 4], [4, 6], [7, 4]].map(is_replayed),
+            [true, true, false]
+        );
+    }
+}

@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::configuration::{FORMAT_4, FORMAT_6};
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::Level;
@@ -218,6 +218,9 @@ impl Edge {
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
         call.describe(names.topology(), self.writes_format_5());
+        if matches!(self.writes_format(FORMAT_6), Ok(true)) {
+            call.digests.reverse();
+        }
         call.measure_link(&self.driver.status());
         self.plan_transaction(call);
         for target in &call.targets {

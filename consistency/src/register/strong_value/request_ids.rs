@@ -274,6 +274,30 @@ pub(crate) mod tests {
         }
     }
 
+    #[test]
+    fn the_digest_of_an_entry_depends_on_each_field() {
+        let mut outcomes = vec![Outcome::Read, Outcome::Unknown, Outcome::Overflow];
+        outcomes.extend([
+            Outcome::TooManySiblings,
+            Outcome::BundleFull,
+            Outcome::Locked,
+        ]);
+        for etag in ["", "1", "2"].map(Bytes::from) {
+            outcomes.extend((0..3).map(|total| Outcome::Done {
+                etag: etag.clone(),
+                total,
+            }));
+            outcomes.push(Outcome::ConditionFailed { etag });
+        }
+        let mut digests = std::collections::BTreeSet::new();
+        for (digits, outcome) in (0..81).flat_map(|it| outcomes.iter().map(move |o| (it, o))) {
+            let [session, seq, issued, hlc] = [1, 3, 9, 27].map(|it: u64| digits / it % 3);
+            let mut entry = entry(session, seq as u32);
+            (entry.id.issued, entry.hlc, entry.outcome) = (Hlc(issued), Hlc(hlc), outcome.clone());
+            assert!(digests.insert(entry.digest()), "{entry:?}");
+        }
+    }
+
     /// Digests are stored, so they must never change.
     #[test]
     fn the_digest_of_a_table_is_stable() {

@@ -58,12 +58,12 @@ impl Edge {
             time: Duration::from_millis(it.run_ms.into()),
         });
         let is_optimistic = function.is_some() || items.iter().any(Item::is_optimistic);
-        // A digest of an encrypted value would outlive the erasure of its subject. The sum does not depend on the order of the items.
+        // A digest of an encrypted value would outlive the erasure of its subject.
         let plain = items
             .iter()
             .filter(|it| names.keys_of(it.row.shard().keyspace).is_none());
         let call = Call {
-            digest: plain.map(Item::digest).fold(0, u64::wrapping_add),
+            digests: Item::sum_of_digests(plain),
             kept_claims: is_optimistic.then(|| self.transactions.kept_claims.clone()),
             function,
             context: options.context,

@@ -229,7 +229,7 @@ impl Transactions {
                 (call.context, call.record_ttl) = (context, self.settings.record_ttl);
                 (call.request_id, call.may_be_retry) = (Some(request.id), is_retry);
                 // A node computes the digest from the items, so it is equal in all calls of a request.
-                call.digest = number as u64 + 1;
+                call.digests = [number as u64 + 1; 2];
                 call.needs_etags = number.is_multiple_of(2);
                 if self.settings.has_function && request.client == 1 {
                     call.function = Some(FunctionRun {

@@ -133,7 +133,7 @@ impl Edge {
             _ => 0,
         };
         let call = Call {
-            digest: item.digest(),
+            digests: item.digests(),
             context: request.context,
             request_id: request.request_id,
             may_be_retry: request.retry_of.is_some(),

@@ -277,7 +277,7 @@ impl Creation {
             catalog,
             registers_owners: matches!(operation.kind, Kind::Registration(..)),
             request_id: Some(operation.id),
-            digest: number as u64 + 1,
+            digests: [number as u64 + 1; 2],
             ..Call::new(items.iter().map(Item::target).collect(), left)
         };
         operation.items = items;
