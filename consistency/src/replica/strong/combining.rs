@@ -144,10 +144,12 @@ impl Replica {
         true
     }
 
-    /// Whether batches may be forwarded to `owner`. It must be reachable and voting. Unless the row's batch keeps failing
+    /// Whether batches may be forwarded to `owner`. It must be reachable, and vote on the same register. Unless the row's batch keeps failing
     /// here, it must also not be much farther from its quorum than this node is.
     fn is_suitable_owner(&self, now: Duration, row: &Row, owner: NodeId) -> bool {
-        let Some(peer) = self.peers.get(&owner) else {
+        // A collection of tombstones can leave the ballot of another region as a promise.
+        let peer = self.peers.get(&owner);
+        let Some(peer) = peer.filter(|_| !self.votes_apart(row.shard(), owner)) else {
             return false;
         };
         let own = self.regions_round_trip(now);
