@@ -11,8 +11,8 @@
 //! - If only some shards have a quorum of responses, the node serves those shards (`partial.rs`).
 //!
 //! A peer that has lost its own data cannot confirm a store. Some shards have no quorum without that peer, for example
-//! in a keyspace with two regions, so the two nodes would wait for each other. In that case, the quorum of a shard with
-//! more regions confirms the store instead. This works because all shards share one store sequence.
+//! in a keyspace with two regions, so the two nodes would wait for each other. In that case, a quorum with more regions
+//! confirms the store instead: that of another shard, or of the whole cluster. This works because all shards share one store sequence.
 //!
 //! # Writes before the store is confirmed
 //!
@@ -517,7 +517,8 @@ impl Replica {
     /// Starts voting once the store is confirmed for every shard. A shard needs one of the following:
     ///
     /// - A quorum of its voters has confirmed the store.
-    /// - All of its voters have responded, and a *wider* quorum has confirmed the store: that of a shard with more regions.
+    /// - All of its voters have responded, and a *wider* quorum has confirmed the store: that of a shard with more regions, or of
+    ///   the whole cluster.
     pub(crate) fn vote_if_vouched_for(&mut self, turn: &mut Turn<'_>) {
         let Standing::Asking { answered } = &self.membership.standing else {
             return;
@@ -525,9 +526,9 @@ impl Replica {
         let me = self.me.node;
         let sure = |n| n == me || answered.contains(&n);
         let has_told = |n| sure(n) || self.peers.get(&n).is_some_and(|it| it.answered_lost);
+        let deciders = self.deciders();
         let is_vouched_for = |voters: &Voters| {
-            let mut wider = self
-                .all_voters()
+            let mut wider = (self.all_voters().chain([&deciders]))
                 .filter(|it| it.regions().len() > voters.regions().len());
             // A wider quorum must not confirm an empty store on a voter of the shard, because the shard's data may be gone. An empty store
             // is expected on a node that is not a voter yet, because the shard is only moving to it.
