@@ -125,10 +125,15 @@ impl Replica {
         if !held.ends_reached(nodes) {
             return whole_region;
         }
+        // A node that a roster has closed may have been opened again. Only the later heartbeats of the others can rule that out.
+        let closed_nodes = nodes.iter().filter(|it| held.is_closed(**it));
+        let seen_of_closed = closed_nodes.map(|it| context.of_node(region, *it)).max();
         let mut open = nodes.iter().copied().filter(|it| !held.is_closed(*it));
         open.find_map(|node| {
             let (seen, closed) = (
-                context.of_node(region, node),
+                context
+                    .of_node(region, node)
+                    .max(seen_of_closed.unwrap_or_default()),
                 self.closed_timestamp(shard, node),
             );
             if closed < seen && node == self.me.node && self.assumes_own_writes(shard) {
