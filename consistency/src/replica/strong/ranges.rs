@@ -67,6 +67,8 @@ struct Round {
     own: Listing,
     /// Covers the dead rows that `own` omits. `None` if the replicas omit no rows in this round.
     omitted: Option<Context>,
+    /// Covers the rows that had left the index when `own` was listed. The index may be dropped before the round ends.
+    removals: Context,
     /// The time at which the round evaluates expiry. The request advances the clocks of the voters to it.
     moment: Hlc,
     reports: BTreeMap<NodeId, RangeReport>,
@@ -163,9 +165,12 @@ impl Replica {
             query: query.until(own.next.as_ref()),
             omission,
         };
-        let index = match &query {
-            RangeQuery::Scan(_) => None,
-            RangeQuery::Index(it) => self.indexes.get(it.index).map(|it| it.index.clone()),
+        let (index, removals) = match &query {
+            RangeQuery::Scan(_) => (None, Context::new()),
+            RangeQuery::Index(it) => (
+                self.indexes.get(it.index).map(|it| it.index.clone()),
+                self.removals_before(it, own.next.as_ref()),
+            ),
         };
         let round = Round {
             number: request.round,
@@ -173,6 +178,7 @@ impl Replica {
             index,
             own,
             omitted,
+            removals,
             moment,
             reports: BTreeMap::new(),
             until,
@@ -296,9 +302,7 @@ impl Replica {
         for seen in omitted.chain([&round.omitted]).flatten() {
             context.join(seen);
         }
-        if let RangeQuery::Index(query) = &round.query {
-            context.join(&self.removals_before(query, next.as_ref()));
-        }
+        context.join(&round.removals);
         let votes = Tally::from_iter(round.reports.keys().copied());
         let shard = job.request.command.shard();
         let mut receipt = self.strong_receipt(
