@@ -243,7 +243,12 @@ pub(crate) fn run_with_upgrades(
     adjust: impl Fn(&mut Profile),
 ) -> (Run, Reports) {
     let mut setup = setup_of(seed, shape, focus, adjust);
-    setup.upgrade = Upgrade::draw(seed, &setup.profile, focus);
+    // These runs test guarantees that need format 5 throughout.
+    let needs_format_5 = matches!(focus, Some(Focus::Outages | Focus::Sequences))
+        || setup
+            .transactions
+            .is_some_and(|it| it.loses_narrow_region());
+    setup.upgrade = Upgrade::draw(seed, &setup.profile, needs_format_5);
     run_setup(seed, Rules::default(), focus, setup)
 }
 
@@ -354,7 +359,13 @@ fn simulate_with_report(
     let limit_us = setup.sizes.time_limit_us(CONVERGED_WITHIN_US);
     let mut deadline = world.now_us + limit_us;
     world.run_until(world.now_us + 1_000_000);
+    let configured = world.notes.get(&Note::Configured).copied();
     converge(&mut world, deadline);
+    // With pages of one row, a move and the recoveries before it can each take minutes.
+    if !setup.sizes.is_default() && world.notes.get(&Note::Configured).copied() > configured {
+        deadline += limit_us;
+        converge(&mut world, deadline);
+    }
     // A request for a partly retired row delays the row's next collection by the retention time of deletions. That time exceeds the limit
     // if only a jump of the clocks has made rows old enough to collect.
     if !world.converged() && world.differs_only_in_retired_rows() {

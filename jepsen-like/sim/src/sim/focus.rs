@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
 use hansa_consistency::replica::Retention;
 use hansa_jepsen_check::random::Random;
 
@@ -199,14 +198,6 @@ impl Focus {
                     | Focus::Sequences
                     | Focus::Sites
             )
-    }
-
-    /// The oldest stored format in which a run may start. Outages and sequences test guarantees that need format 5 throughout.
-    pub(crate) fn oldest_format(self) -> u8 {
-        match self {
-            Focus::Outages | Focus::Sequences => FORMAT_5,
-            _ => FORMAT_4,
-        }
     }
 
     /// Sets up the run of a seed.

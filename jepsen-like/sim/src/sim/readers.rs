@@ -9,7 +9,7 @@
 //! - R2: every acknowledged eventual or session write to a register is delivered, unless the stream reports lost writes
 //!   or an insufficient change history, or the writer was evicted.
 //! - R3: no version is delivered twice, unless `again` is set, a region was evicted, or the change history is too short
-//!   to know.
+//!   to know. After a disk loss, a second log entry can repeat a version.
 //! - R4: the entries of a page are in timestamp order. A page from a feed's cache joins several reads, so at level
 //!   `eventual` it is ordered only within each region. With `order_by_key`, it is ordered within each region and shard.
 //! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
@@ -118,8 +118,8 @@ struct Reader {
     alternates: bool,
     copy: BTreeMap<Row, RowChange>,
     told: BTreeSet<Version>,
-    /// The versions delivered since the reader last went back or restarted.
-    told_lately: BTreeSet<Version>,
+    /// The versions delivered since the reader last went back or restarted, each with the time of its log entry.
+    told_lately: BTreeMap<Version, Hlc>,
     current: BTreeMap<Row, Bytes>,
     /// For each page of rows, its end and the time up to which it includes the writes to those rows.
     pages: Vec<(Option<Bytes>, Hlc)>,
@@ -196,7 +196,7 @@ impl Readers {
             alternates: mode(number) == 1,
             copy: BTreeMap::new(),
             told: BTreeSet::new(),
-            told_lately: BTreeSet::new(),
+            told_lately: BTreeMap::new(),
             current: BTreeMap::new(),
             pages: Vec::new(),
         };
@@ -573,7 +573,11 @@ impl Reader {
                 Some(stamp) if !is_row => {
                     let version = (row.clone(), stamp.clone());
                     self.told.insert(version.clone());
-                    if !self.told_lately.insert(version) && clock_of(&stamp) > repeats_until {
+                    let earlier = self.told_lately.insert(version, change.logged);
+                    let is_logged_again = |it: Hlc| it != change.logged && facts.has_lost_data;
+                    if earlier.is_some_and(|it| !is_logged_again(it))
+                        && clock_of(&stamp) > repeats_until
+                    {
                         wrong.push(format!("R3: {change:?} was told twice"));
                     }
                     if self.level.is_stable()

@@ -73,15 +73,18 @@ impl Comparison<'_> {
             });
         }
         let logged = self.facts.entries.of_row(row).iter();
-        let replaced: Vec<&State> = logged
-            .filter_map(|it| Some(&it.change_of(row)?.state))
-            .filter(|it| it.strong_version() + 1 == stamp.strong_version)
-            .collect();
-        // The previous strong version has no entry if the same ballot has replaced it.
         let is_strong = |it: &&State| {
             it.stamp()
                 .is_some_and(|it| matches!(it.tag, Tag::Strong(..)))
         };
+        // After a collection, a weak write starts again at strong version 0.
+        let may_be_replaced = |it: &&State| match is_strong(it) {
+            true => it.strong_version() + 1 == stamp.strong_version,
+            false => it.strong_version() < stamp.strong_version,
+        };
+        let states = logged.filter_map(|it| Some(&it.change_of(row)?.state));
+        let replaced: Vec<&State> = states.filter(may_be_replaced).collect();
+        // The previous strong version has no entry if the same ballot has replaced it.
         if request.level == Level::Strong && replaced.iter().any(is_strong) {
             let kept = |it: &&State| match it.is_found(stamp.hlc) {
                 true => it.expires_at().ms(),

@@ -9,7 +9,6 @@ use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::{Scheduled, World};
-use crate::sim::focus::Focus;
 use crate::sim::profile::Profile;
 
 /// The share of the runs that start in an older format, in permille.
@@ -30,12 +29,12 @@ impl Upgrade {
     pub(in crate::sim) fn draw(
         seed: u64,
         profile: &Profile,
-        focus: Option<Focus>,
+        needs_format_5: bool,
     ) -> Option<Upgrade> {
         let mut random = Random::new(seed ^ 0xf0a7);
         (random.chance(CHANCE) && profile.upgraded_us == 0).then(|| Upgrade {
-            from: if random.chance(800) {
-                focus.map_or(FORMAT_4, Focus::oldest_format)
+            from: if random.chance(800) && !needs_format_5 {
+                FORMAT_4
             } else {
                 FORMAT_5
             },
