@@ -20,16 +20,13 @@ impl Admin {
         restore: &v1::KeyspaceRestore,
         finished: bool,
     ) -> Result<v1::KeyspaceRestore, Error> {
-        let mut client = self.client.clone();
         let request = v1::RecordRestoreRequest {
             keyspace: keyspace.to_owned(),
             restore: Some(restore.clone()),
             finished,
             abandon: false,
         };
-        let call = client.record_restore(self.with_timeout(request));
-        let reply = self.bounded(call, Applied::Maybe).await?;
-        Ok(reply.restore.unwrap_or_default())
+        Ok(self.change_restore(request).await?.unwrap_or_default())
     }
 
     /// Removes the record of an unfinished restore. Returns the keyspace's record as it is
@@ -44,13 +41,20 @@ impl Admin {
         keyspace: &str,
         restore: &v1::KeyspaceRestore,
     ) -> Result<Option<v1::KeyspaceRestore>, Error> {
-        let mut client = self.client.clone();
         let request = v1::RecordRestoreRequest {
             keyspace: keyspace.to_owned(),
             restore: Some(restore.clone()),
             finished: false,
             abandon: true,
         };
+        self.change_restore(request).await
+    }
+
+    async fn change_restore(
+        &self,
+        request: v1::RecordRestoreRequest,
+    ) -> Result<Option<v1::KeyspaceRestore>, Error> {
+        let mut client = self.client.clone();
         let call = client.record_restore(self.with_timeout(request));
         Ok(self.bounded(call, Applied::Maybe).await?.restore)
     }

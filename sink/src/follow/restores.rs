@@ -98,8 +98,6 @@ pub(crate) struct Restores<'a> {
     builder: Builder,
     /// The URL of each endpoint, and the connection to it.
     endpoints: Vec<(String, Option<Admin>)>,
-    /// When the last call began to wait for a restore, if it did.
-    pub(crate) waited_since: Option<SystemTime>,
 }
 
 impl<'a> Restores<'a> {
@@ -111,45 +109,50 @@ impl<'a> Restores<'a> {
             source,
             builder: connection.builder()?,
             endpoints: connection.urls().into_iter().map(|it| (it, None)).collect(),
-            waited_since: None,
         })
     }
 
     /// Waits while a restore is unfinished, and returns the newest restore. Returns `None` if there was none, or if the sink's user
     /// may not read the records.
     pub(crate) async fn finished(&mut self) -> Option<Restore> {
-        self.newest(|_| true).await
+        self.newest(|_| true).await.0
     }
 
-    /// Like [`Restores::finished`], but ignores an unfinished merge, during which applications keep writing.
-    pub(crate) async fn finished_unless_merging(&mut self) -> Option<Restore> {
+    /// Like [`Restores::finished`], but ignores an unfinished merge, during which applications keep writing. Also returns
+    /// the time at which the call began to wait, if it did.
+    pub(crate) async fn finished_unless_merging(
+        &mut self,
+    ) -> (Option<Restore>, Option<SystemTime>) {
         self.newest(|it| it.finished_ms > 0 || !it.is_merge).await
     }
 
     /// The newest restore that had finished when a consumer began to read the keyspace. `since_ms` is from the consumer's status.
     pub(crate) async fn before(&mut self, since_ms: u64) -> Option<Restore> {
-        self.newest(|it| precedes(it, since_ms)).await
+        self.newest(|it| precedes(it, since_ms)).await.0
     }
 
-    async fn newest(&mut self, is_selected: impl Fn(&KeyspaceRestore) -> bool) -> Option<Restore> {
+    async fn newest(
+        &mut self,
+        is_selected: impl Fn(&KeyspaceRestore) -> bool,
+    ) -> (Option<Restore>, Option<SystemTime>) {
         let (source, name) = (self.source, &self.source.keyspace);
-        self.waited_since = None;
+        let mut waited_since = None;
         loop {
             let keyspaces = self.read().await;
             let why = match keyspaces.map(|it| Restore::of(&it, name, &is_selected)) {
                 Ok(Some(restore)) if restore.finished_ms == 0 => {
-                    self.waited_since.get_or_insert_with(SystemTime::now);
+                    waited_since.get_or_insert_with(SystemTime::now);
                     format!(
                         "waiting for the restore of keyspace {name} to finish; if it will not, run `hansa backup abandon {name}`"
                     )
                 }
-                Ok(restore) => return restore,
+                Ok(restore) => return (restore, waited_since),
                 Err(error) if is_temporary(&error) => format!("retrying after an error: {error}"),
                 Err(error) => {
                     source.health.log(&format!(
                         "skipping the check for a restore of the keyspace, which needs the `status` permission: {error}"
                     ));
-                    return None;
+                    return (None, waited_since);
                 }
             };
             source.health.waiting(Dependency::Cluster, &why);

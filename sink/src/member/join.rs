@@ -25,20 +25,17 @@ pub(super) async fn join(
     let (health, since_ms) = (&source.health, reads_since_ms(client, source).await);
     let (is_missing, continues) = (since_ms.is_none(), since_ms.filter(|_| !is_outdated));
     let starts_now = is_missing && !membership.starts_with_rows;
-    let restore = match continues {
-        Some(since_ms) => restores.before(since_ms).await,
+    let (restore, waited_since) = match continues {
+        Some(since_ms) => (restores.before(since_ms).await, None),
         None if starts_now => restores.finished_unless_merging().await,
-        None => restores.finished().await,
+        None => (restores.finished().await, None),
     };
     if membership.starts_with_rows && continues.is_none() {
         destination.check_origin(restore).await?;
     }
     let start = match restore.filter(|_| continues.is_none()) {
         // If the sink has waited, the restore was abandoned, and the writes in the meantime are ordinary changes.
-        None => restores
-            .waited_since
-            .filter(|_| starts_now)
-            .map(Start::Time),
+        None => waited_since.map(Start::Time),
         Some(restore) => {
             health.log(&format!(
                 "the keyspace was restored to {}, so the consumer starts again",
