@@ -97,10 +97,14 @@ impl Forgotten {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Renumbers, throughout the history, the acknowledged writes whose strong version restarted at 0.
     pub fn renumber(&self, history: &mut History) {
         let writes = history.records.iter();
-        let writes = writes.filter(|it| it.op.is_write() && !self.0.is_empty());
+        let writes = writes.filter(|it| it.op.is_write() && !self.is_empty());
         let versions = writes.filter_map(|it| Some((it, it.etag.as_ref()?)));
         let renumbered: Vec<_> = versions.filter_map(|it| self.renumbered(it)).collect();
         for (was, is) in renumbered {

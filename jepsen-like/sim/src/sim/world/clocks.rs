@@ -46,9 +46,9 @@ const GUESS_VALID_US: u64 = (500 + CLOCKS_HEARD_MS) * 1000;
 const MARGIN_MS: i64 = CLOCKS_APART_MAX_MS as i64;
 
 /// The time for which H7 watches the slew, in microseconds.
-const SLEW_WATCHED_US: u64 = 40_000_000;
-/// The margin of H7, in milliseconds. A node reports a peer's time if that is later, and keeps each reading of it for several seconds.
-const SLEW_MARGIN_MS: i64 = 100;
+const SLEW_WATCHED_US: u64 = 160_000_000;
+/// The margin of H7, in milliseconds. A node reports a peer's time if that is later, and knows that time only to within a round trip.
+const SLEW_MARGIN_MS: i64 = 400;
 
 /// The state of the checks. All leads are in milliseconds.
 #[derive(Debug, Default)]

@@ -188,7 +188,9 @@ impl World {
             shards: &|id| self.topology.keyspace(id).map_or(0, |it| it.shards.into()),
             is_register: &|row| self.is_register(row),
             renames: self.profile.evicts,
-            forgets: self.profile.retention.deleted < Retention::default().deleted,
+            // A jump of the clocks can also make tombstones old enough.
+            forgets: self.profile.retention.deleted < Retention::default().deleted
+                || !self.forgotten.is_empty(),
         })
     }
 }
