@@ -38,6 +38,7 @@
 //! | `cursor.rs` | Cursors and their encoding |
 //! | `logs.rs` | Merging the entries of several logs by timestamp |
 //! | `repeats.rs` | Deduplication of versions that appear in several logs |
+//! | `copies.rs` | Keeping such versions in the order of their region |
 //! | `chosen.rs` | Streams at the `strong` level |
 //! | `ends.rs` | Expiry of values that have a time to live |
 //! | `rows.rs` | Streams that start with the existing rows |
@@ -48,6 +49,7 @@
 //! | `unsent.rs` | The writes that an edge site uploads |
 
 mod chosen;
+mod copies;
 mod cursor;
 mod ends;
 mod gather;
@@ -317,6 +319,16 @@ struct ChangeReader<'a> {
     purpose: Purpose,
 }
 
+/// Why a page has no further entries.
+enum EntriesEnd {
+    /// All requested entries are reported.
+    Reached,
+    /// The page is full after the entries with this timestamp.
+    PageFull(Hlc),
+    /// The entries after this timestamp must wait for another region (`copies.rs`).
+    Paused(Hlc),
+}
+
 /// The kind of reader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
@@ -394,9 +406,13 @@ fn read_page(
         purpose,
     };
     let cut = ends.map_or(Ok(None), |it| reading.cut_for_expiries(it))?;
-    let cut = reading.report_entries(cut)?.or(cut);
+    let (cut, pause) = match reading.report_entries(cut)? {
+        EntriesEnd::Reached => (cut, None),
+        EntriesEnd::PageFull(last) => (Some(last), None),
+        EntriesEnd::Paused(last) => (None, Some(last)),
+    };
     reading.remove_repeats()?;
-    let mut next = reading.from.advanced(resolved, cut);
+    let mut next = reading.from.advanced(resolved, cut.or(pause));
     if let Some(ends) = ends {
         reading.report_expiries(ends, &next)?;
     }
@@ -414,9 +430,8 @@ fn read_page(
 }
 
 impl ChangeReader<'_> {
-    /// Reports the entries up to the resolved timestamps. If `cut` is given, stops at that timestamp. If the page fills up first, returns
-    /// the last timestamp that fit.
-    fn report_entries(&mut self, cut: Option<Hlc>) -> Result<Option<Hlc>, ChangesError> {
+    /// Reports the entries up to the resolved timestamps. If `cut` is given, stops at that timestamp.
+    fn report_entries(&mut self, cut: Option<Hlc>) -> Result<EntriesEnd, ChangesError> {
         let mut entries = logs::MergedLogs::open(self)?;
         let mut last = None;
         while let Some(hlc) = entries
@@ -425,8 +440,8 @@ impl ChangeReader<'_> {
         {
             // End a full page only where the timestamp changes, because a cursor cannot point between two entries with the same
             // timestamp.
-            if self.budget == 0 && last.is_some_and(|it| it < hlc) {
-                return Ok(last);
+            if let Some(last) = last.filter(|it| self.budget == 0 && *it < hlc) {
+                return Ok(EntriesEnd::PageFull(last));
             }
             let Some((region, node, entry, bytes)) = entries.take(self.store)? else {
                 break;
@@ -446,6 +461,10 @@ impl ChangeReader<'_> {
                     false => {}
                 }
             }
+            let is_early = |it: &Change| self.is_early_copy(it, region, &entry);
+            if self.changes.len() > reported_before && entry.changes.iter().any(is_early) {
+                return Ok(EntriesEnd::Paused(self.end_before(hlc)));
+            }
             let writer = Writer::new(
                 &self.resolved.topology,
                 region,
@@ -460,7 +479,7 @@ impl ChangeReader<'_> {
             }
             self.budget = self.budget.saturating_sub(bytes.max(reported_bytes));
         }
-        Ok(None)
+        Ok(EntriesEnd::Reached)
     }
 
     /// Whether the reader needs all changes of this row. Returns `false` only if a scan of the existing rows is in progress and has not
@@ -509,10 +528,11 @@ impl ChangeReader<'_> {
         // garbage-collected after this version was written. In that case, assume that there was one.
         let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
             && !rules.broken(Mutant::RewrittenRowRepeats);
+        // A row does not show the operations of other regions.
+        let is_regional = self.resolved.topology.is_regional(row.shard().keyspace);
         let is_strong = chosen::is_chosen(change, entry)
             || may_be_collected
-// A row does not show the operations of other regions.
-|| self.resolved.topology.is_regional(row.shard().keyspace)
+            || is_regional
             || record.is_none_or(|it| it.chosen > Ballot::ZERO);
         if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_repeat(it) && !repeats) {
             self.possible_repeats.push((self.changes.len(), stamp));

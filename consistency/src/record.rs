@@ -113,6 +113,11 @@ impl Entry {
         self.changes.first().map_or(self.hlc, |it| self.hlc_of(it))
     }
 
+    /// Whether the entry's node has logged a chosen value in place of its proposer, before it had any other entry with that value.
+    pub(crate) fn is_late_copy(&self) -> bool {
+        self.took_effect() < self.hlc
+    }
+
     /// The time from which the changes count in a backup.
     pub(crate) fn took_effect(&self) -> Hlc {
         let stated = self

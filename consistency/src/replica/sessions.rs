@@ -127,6 +127,8 @@ pub(super) struct Sessions {
     weak: weak::WeakWrites,
     /// Whether a change stream is being read on this node.
     listens: bool,
+    /// Until when such a stream may be waiting for the closed timestamps of all regions (`changes/copies.rs`).
+    awaits_all_until: Duration,
     next_ping: u64,
     /// When the heartbeat timer fires.
     heartbeat_due: Duration,

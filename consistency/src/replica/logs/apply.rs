@@ -246,7 +246,9 @@ impl Replica {
         let change = &*self.with_own_ballot(change);
         let indexed = self.indexes.value_of(&change.row, before.as_ref());
         let (record, changed) = Record::apply_from(before, writer, entry, change, self.rules);
-        if !changed {
+        if changed {
+            self.hasten_streams(turn, entry);
+        } else {
             self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
         }
         // A weak write can arrive after a strong operation has brought its value. A chosen value is often logged again.

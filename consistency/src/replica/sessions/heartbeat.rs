@@ -131,7 +131,9 @@ impl Replica {
 
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn<'_>, to: NodeId) {
         let now = turn.now.monotonic;
-        let urgent = self.has_waiting_requests() || self.listens_to(to);
+        let urgent = self.has_waiting_requests()
+            || self.listens_to(to)
+            || now < self.sessions.awaits_all_until;
         let Some(peer) = self.peers.get(&to) else {
             return;
         };

@@ -14,7 +14,9 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
+use crate::limits::HEARTBEAT_BUSY_FOR_MS;
 use crate::mutants::{Mutant, Rules};
+use crate::record::Entry;
 use crate::session::Context;
 use crate::topology::Topology;
 use crate::unstable::{self, Reason, Refusal};
@@ -81,6 +83,8 @@ pub struct Resolved {
     pub(crate) log_ends: Arc<[LogEnd]>,
     /// The regions that may write. All writes of the other regions are applied here.
     pub(crate) writers: BTreeSet<RegionId>,
+    /// The writing regions whose resolved timestamps can be expected to advance: they are recent, or all of the region's nodes are voting.
+    pub(crate) active: Vec<RegionId>,
     /// Whether the session tokens of readers name the nodes of writes.
     pub(crate) names_nodes: bool,
     /// The time ranges in which nodes lost writes with a disk.
@@ -276,6 +280,14 @@ impl Replica {
             (held.placement.stage().is_some() && self.lacks_history(*shard))
                 || self.is_recovering_history(*shard)
         };
+        let votes = |node: &NodeId| match self.peers.get(node) {
+            Some(peer) => peer.is_voting(now.monotonic),
+            None => self.votes(),
+        };
+        let is_active = |(region, time): &(&RegionId, &Hlc)| {
+            let mut nodes = self.topology.regions.get(region).into_iter().flatten();
+            !self.is_report_late(**time) || nodes.all(votes)
+        };
         let mut resolved = Resolved {
             keyspace,
             shards: read.iter().map(|it| it.0).collect(),
@@ -291,6 +303,7 @@ impl Replica {
             applied: Context::new(),
             log_ends: log_ends(&read),
             writers: times.keys().copied().collect(),
+            active: times.iter().filter(is_active).map(|it| *it.0).collect(),
             names_nodes: self.names_nodes(),
             gaps: gaps.collect(),
             former_gaps: self.gaps_of_other_nodes(&read),
@@ -373,6 +386,16 @@ impl Replica {
             self.send_heartbeat(turn, node);
         }
         self.schedule_heartbeats(turn);
+    }
+
+    /// Requests heartbeats from all peers if a stream on this node may have to pause before an entry (`changes/copies.rs`).
+    pub(crate) fn hasten_streams(&mut self, turn: &Turn<'_>, entry: &Entry) {
+        let now = turn.now.monotonic;
+        if self.sessions.listens && entry.is_late_copy() && self.sessions.awaits_all_until <= now {
+            self.sessions.awaits_all_until = now + Duration::from_millis(HEARTBEAT_BUSY_FOR_MS);
+            self.peers.values_mut().for_each(|it| it.heartbeat_at = now);
+            self.schedule_heartbeats(turn);
+        }
     }
 
     /// Whether change streams on this node need frequent heartbeats from a peer. They do not if the peer is the only node of its region,

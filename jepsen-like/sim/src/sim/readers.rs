@@ -27,6 +27,8 @@
 //!   timestamp at those replicas is less than 20 seconds old. With `writers_only`, only the regions that write must work.
 //! - R15: the replay of a backup equals the database, also when tombstones are collected.
 //! - R16: in a backup, a strong write counts no later than its acknowledgment, and no change counts before it was sent.
+//! - R17: the eventual and session writes of one node to one register arrive in order, unless `again` is set, the node's region was
+//!   three seconds behind, a node has lost data or was evicted, or the topology has changed.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -41,12 +43,14 @@
 //! | `backups.rs` | The readers of continuous backups |
 //! | `replay.rs` | R15 |
 //! | `dating.rs` | R16 |
+//! | `order.rs` | R17 |
 
 mod backups;
 mod dating;
 mod facts;
 mod feeds;
 mod history;
+mod order;
 mod progress;
 mod replay;
 mod shares;
@@ -71,6 +75,7 @@ use self::dating::Writes;
 pub(super) use self::facts::Facts;
 use self::feeds::{FeedKey, Feeds};
 use self::history::HistoryBound;
+use self::order::WriteOrder;
 pub(super) use self::progress::StableProgress;
 use self::shares::Shares;
 use self::strong::StrongReader;
@@ -121,6 +126,7 @@ struct Reader {
     /// The versions delivered since the reader last went back or restarted, each with the time of its log entry.
     told_lately: BTreeMap<Version, Hlc>,
     current: BTreeMap<Row, Bytes>,
+    order: WriteOrder,
     /// For each page of rows, its end and the time up to which it includes the writes to those rows.
     pages: Vec<(Option<Bytes>, Hlc)>,
 }
@@ -198,6 +204,7 @@ impl Readers {
             told: BTreeSet::new(),
             told_lately: BTreeMap::new(),
             current: BTreeMap::new(),
+            order: WriteOrder::default(),
             pages: Vec::new(),
         };
         let all = (0..3 * keyspaces).map(reader).collect();
@@ -408,7 +415,17 @@ impl Readers {
         };
         reader.rejections = 0;
         let (more, at_ms) = (page.more, world.now_us / 1000);
-        let wrong = reader.take(page, world, &self.facts, repeats_until);
+        let mut wrong = Vec::new();
+        if let Some(topology) = self.facts.intact_topology()
+            && let Some(error_ms) = self.history.clock_error_ms()
+            && self.evicted.is_empty()
+        {
+            let latest_ms = world.nodes[&reader.at].now(world.now_us).wall_ms + 2 * error_ms;
+            wrong = reader
+                .order
+                .check(world, topology, latest_ms, cursor, &page);
+        }
+        wrong.extend(reader.take(page, world, &self.facts, repeats_until));
         let at = reader.at.0;
         let placed = |it| format!("{it}, to reader {index} by node {at} at {at_ms} ms");
         self.violations.extend(wrong.into_iter().map(placed));
@@ -552,6 +569,7 @@ impl Reader {
         self.pages.clear();
         self.current.clear();
         self.told_lately.clear();
+        self.order = WriteOrder::default();
     }
 
     /// Applies a page to the reader's state, and returns the violations.

@@ -38,6 +38,8 @@ struct Feed {
     tail: Tail<Tip>,
     /// The checker's own list of the latest pages since the tail was restarted, each with the timestamps at which it begins.
     pages: VecDeque<(Context, Arc<Page>)>,
+    /// The timestamps up to which the store could be read at the last tip. They are behind the tip while the stream pauses for a region.
+    readable: Context,
 }
 
 /// The feeds of all nodes.
@@ -100,11 +102,13 @@ impl Feeds {
                 random.below(20_000) as usize,
             ),
             pages: VecDeque::new(),
+            readable: Context::new(),
         });
         let (tip, wrong) = (Arc::new(Tip(resolved)), &mut self.violations);
         if feed.go_to(node, &tip, page_bytes(random), wrong).is_none() {
             feed.tail.restart(Some(Arc::clone(&tip)));
             feed.pages.clear();
+            feed.readable.clone_from(&tip.0.times);
         }
         // The readers follow whole keyspaces, so this also tests the cache with a filter.
         let index = random.below(feed.pages.len() as u64) as usize;
@@ -148,6 +152,7 @@ impl Feed {
             let page = Arc::new(page);
             self.add(tip, from.times, &page, wrong);
             if !page.more {
+                self.readable.clone_from(&page.cursor.times);
                 return Some(());
             }
             // A node also serves readers between two tips. This reader has room for only the page before the new one.
@@ -219,9 +224,8 @@ impl Feed {
             }
         }
         all.more = unread.next().is_some();
-        // A reader that is left to wait must have everything up to the tip. It can be beyond a tip that waits for a late writer again.
-        let tip = &self.tail.tip()?.0.times;
-        let has_tip = until.covers(tip) && until.stage() >= tip.stage();
-        ((all.more || has_tip) && cursor.place.is_none()).then_some(all)
+        // A reader that is left to wait must have everything that the store had at the tip.
+        let has_all = until.covers(&self.readable) && until.stage() >= self.readable.stage();
+        ((all.more || has_all) && cursor.place.is_none()).then_some(all)
     }
 }
