@@ -363,7 +363,8 @@ impl Admin {
 
     /// Confirms that the clocks of a majority of regions are right after they have jumped ahead, and
     /// returns how far cluster time has moved. Values whose TTL ends in between expire at once. This
-    /// cannot be undone.
+    /// cannot be undone. The result is zero if the cluster first waits for values that were written
+    /// since the jump to expire. The status then has the remaining time.
     ///
     /// Pass the `calendar_time_ms` of [`Admin::status`], after you have checked it.
     ///

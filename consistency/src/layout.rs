@@ -5,7 +5,7 @@
 //!        snapshot/<shard> | forgotten/<shard> | evicted/<region u8> | renewed/<node u16> | settled
 //!        vouched | seals/<shard> | roster/<set> | fence/<set> | configuration | chain | stage | leaving/<shard> | history/<shard>
 //!        unrecoverable/<shard> | missing-history/<shard> | unchecked/<keyspace u16><number u64>
-//!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16>
+//!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16> | jump | mixing
 //! data   <row>        <keyspace u16> ffff <index u32><hash u64><position> (index entry)
 //! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
 //! log    <shard><origin><seq u64>
@@ -38,6 +38,10 @@ pub const CLOCK: &[u8] = b"clock";
 pub const AGREED: &[u8] = b"agreed";
 /// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time. Versions before 0.4.0 ignore it.
 pub(crate) const WALL_LEAD: &[u8] = b"wall-lead";
+/// The key of the schedule for adopting a jump of the wall clocks. Requires stored format 6.
+pub(crate) const JUMP: &[u8] = b"jump";
+/// The key of how far the peers have followed the changes of the keyspaces' `mixing`. Requires stored format 6.
+pub(crate) const MIXING: &[u8] = b"mixing";
 /// The key of the last start number that had to be raised above one that peers knew. Versions before 0.4.0 ignore it.
 pub(crate) const RAISED_START: &[u8] = b"raised-start";
 /// The key of the newest stored format that all nodes have reported that they can read.

@@ -297,6 +297,7 @@ impl Replica {
         let stored_time = time::StoredTime {
             agreed: stored.agreed,
             wall_lead_ms: stored.wall_lead_ms,
+            schedule_ms: stored.schedule_ms,
         };
         let replica = Replica {
             time: time::Time::new(me.node, clocks, rules, stored_time, stored.clock, now),

@@ -55,7 +55,7 @@ pub use request::{Answer, Command, Reply, Request, Scan};
 pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use task::BackgroundTask;
 pub(crate) use task::TaskKind;
-pub use time::{ClockReport, TimeStatus};
+pub use time::{ClockReport, JumpSchedule, TimeStatus};
 
 /// Secondary indexes.
 pub mod index {

@@ -12,6 +12,19 @@ pub struct ClockReport {
     pub wall_ms: u64,
     /// Whether the sender's cluster time is established, as opposed to being a guess after startup.
     pub is_established: bool,
+    /// The jump of the wall clocks that the sender has not adopted yet. Always `None` from versions before 0.5.0.
+    pub jump: Option<JumpSchedule>,
+}
+
+/// When cluster time adopts a jump of the wall clocks. All times are in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JumpSchedule {
+    /// The current calendar time, which identifies the jump.
+    pub calendar_ms: u64,
+    /// The cluster time from which the jump counts as proven.
+    pub due_ms: u64,
+    /// The cluster time by which the durations that the adoption waits for have ended, or 0.
+    pub held_ms: u64,
 }
 
 /// How a node's cluster time relates to calendar time.
@@ -24,6 +37,8 @@ pub struct TimeStatus {
     pub unconfirmed_ms: u64,
     /// If calendar time has jumped ahead, the time until the node adopts it without an operator.
     pub jump_adopted_in: Option<Duration>,
+    /// Whether the jump is proven, and its adoption waits only for durations that have started since the jump.
+    pub is_jump_held: bool,
     /// How long cluster time needs to reach calendar time by running slightly faster or slower.
     pub converges_in: Duration,
     /// Whether the node has learned cluster time from its peers since startup. Until then, its time is a guess.

@@ -10,7 +10,7 @@ use hansa_consistency::message::{Append, Place, Prefix, Receiver, Run, Statement
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
 use hansa_consistency::unstable::{
-    Batches, ClockReport, Delegate, Delegated, Envelope, Message, Progress,
+    Batches, ClockReport, Delegate, Delegated, Envelope, JumpSchedule, Message, Progress,
 };
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
@@ -52,6 +52,12 @@ pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
         heartbeat.configuration = envelope.configuration;
         heartbeat.wall_ms = envelope.clocks.map(|it| it.wall_ms);
         heartbeat.is_time_established = envelope.clocks.is_some_and(|it| it.is_established);
+        let jump = envelope.clocks.and_then(|it| it.jump);
+        heartbeat.jump = jump.map(|it| v1::JumpSchedule {
+            calendar_ms: it.calendar_ms,
+            due_ms: it.due_ms,
+            held_ms: it.held_ms,
+        });
         heartbeat.marks_weak_writes = envelope.marks_weak_writes;
     }
     v1::Envelope {
@@ -80,6 +86,11 @@ pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireEr
         Some(Body::Heartbeat(heartbeat)) => heartbeat.wall_ms.map(|wall_ms| ClockReport {
             wall_ms,
             is_established: heartbeat.is_time_established,
+            jump: heartbeat.jump.map(|it| JumpSchedule {
+                calendar_ms: it.calendar_ms,
+                due_ms: it.due_ms,
+                held_ms: it.held_ms,
+            }),
         }),
         _ => None,
     };

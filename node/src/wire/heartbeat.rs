@@ -47,6 +47,7 @@ pub(super) fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         store: heartbeat.store,
         wall_ms: None,
         is_time_established: false,
+        jump: None,
         marks_weak_writes: false,
     }
 }

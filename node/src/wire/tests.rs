@@ -869,6 +869,11 @@ fn envelope(message: Message) -> Envelope {
         clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
             wall_ms: 6,
             is_established: true,
+            jump: Some(hansa_consistency::unstable::JumpSchedule {
+                calendar_ms: 7,
+                due_ms: 8,
+                held_ms: 9,
+            }),
         }),
         also: receivers.into(),
         message,

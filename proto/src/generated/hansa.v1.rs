@@ -4071,7 +4071,8 @@ pub struct ConfirmTimeRequest {
 /// The reply to a successful ConfirmTime.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTimeReply {
-    /// How far cluster time has moved ahead, in milliseconds.
+    /// How far cluster time has moved ahead, in milliseconds. It is 0 if the adoption first waits for values that were
+    /// written since the jump to expire. `StatusReply.time_jump_adopted_in_ms` then has the remaining time.
     #[prost(uint64, tag = "1")]
     pub advanced_ms: u64,
 }
@@ -5954,9 +5955,9 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Confirms that the clocks of a majority of regions are right after they have jumped ahead. Cluster time moves
-        /// ahead to them on all nodes, and values whose TTL ends in between expire at once. This cannot be undone. Fails
-        /// with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach a
-        /// majority of regions.
+        /// ahead to them on all nodes, and older values whose TTL ends in between expire at once. This cannot be undone.
+        /// Fails with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach
+        /// a majority of regions.
         pub async fn confirm_time(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmTimeRequest>,
@@ -6178,9 +6179,9 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Confirms that the clocks of a majority of regions are right after they have jumped ahead. Cluster time moves
-        /// ahead to them on all nodes, and values whose TTL ends in between expire at once. This cannot be undone. Fails
-        /// with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach a
-        /// majority of regions.
+        /// ahead to them on all nodes, and older values whose TTL ends in between expire at once. This cannot be undone.
+        /// Fails with INVALID unless cluster time is behind the clocks, and with QUORUM_UNREACHABLE if the node cannot reach
+        /// a majority of regions.
         async fn confirm_time(
             &self,
             request: tonic::Request<super::ConfirmTimeRequest>,
@@ -8717,6 +8718,22 @@ pub struct PeerHeartbeat {
     /// Whether the sender marks the writes for which a strong request must wait in a `strong_only` keyspace.
     #[prost(bool, tag = "25")]
     pub marks_weak_writes: bool,
+    /// The jump of the wall clocks that the sender has not adopted yet. Absent before version 0.5.0.
+    #[prost(message, optional, tag = "26")]
+    pub jump: ::core::option::Option<JumpSchedule>,
+}
+/// When cluster time adopts a jump of the wall clocks. All times are Unix times in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JumpSchedule {
+    /// The current calendar time, which identifies the jump.
+    #[prost(uint64, tag = "1")]
+    pub calendar_ms: u64,
+    /// The cluster time from which the jump counts as proven.
+    #[prost(uint64, tag = "2")]
+    pub due_ms: u64,
+    /// The cluster time by which the durations that the adoption waits for have ended, or 0.
+    #[prost(uint64, tag = "3")]
+    pub held_ms: u64,
 }
 /// A roster that a shard's replicas in the sender's region may choose. A receiver that knows only older
 /// rosters must ignore what the heartbeat reports about those replicas' shards.

@@ -10,7 +10,6 @@ use crate::value::{Actor, Element, State, Update, Writer};
 use crate::version::Dot;
 
 use crate::replica::Replica;
-use crate::replica::admission::ttl_of;
 use crate::replica::replies::overflow;
 
 impl Replica {
@@ -80,7 +79,7 @@ impl Replica {
         let writer = Writer {
             actor: Actor::Origin(dot.origin),
             now,
-            expiry: now.expiry(ttl_of(&self.topology, request)),
+            expiry: now.expiry(self.lifetime_of(request)),
             rules: self.rules,
         };
         if !writer.involves_expiry(before) {

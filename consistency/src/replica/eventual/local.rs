@@ -12,6 +12,7 @@ use crate::limits::CLOCK_AHEAD_MAX_MS;
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry, Record};
+use crate::register::intent::IntentStep;
 use crate::request::{Found, Receipt};
 use crate::session::Context;
 use crate::topology::ValueType;
@@ -20,7 +21,6 @@ use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
 use crate::replica::Replica;
-use crate::replica::admission::ttl_of;
 use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{Listing, Visited, shown_row, visit_page};
 use crate::replica::pending::JobId;
@@ -36,7 +36,9 @@ impl Replica {
         };
         let request = job.request.clone();
         let result = match &request.command {
-            Command::Get(row) | Command::GetState(row) => self.read_row(turn, &request, row),
+            Command::Get(row) | Command::GetState(row) | Command::Intent(row, IntentStep::Read) => {
+                self.read_row(turn, &request, row)
+            }
             Command::Scan(scan) => self.serve_scan(turn, &request, scan, shard),
             Command::QueryIndex(query) => self.read_index_page(turn, &request, query),
             _ => {
@@ -400,7 +402,7 @@ impl Replica {
                 hlc,
                 tag: Tag::Entry(dot),
             };
-            let write = State::written(stamp, value, ttl_of(&self.topology, request));
+            let write = State::written(stamp, value, self.lifetime_of(request));
             if self.rules.broken(Mutant::LineageOmitted) {
                 return write;
             }

@@ -6,7 +6,7 @@
 //! 1. **Cluster time is steady.** It runs on the monotonic clock, and approaches calendar time by running 1% faster or slower. Only while
 //!    it equals a right wall clock does it follow the small corrections of that clock.
 //! 2. **A jump needs proof.** If calendar time is more than a minute ahead, cluster time keeps its exact rate. It adopts the jump after an
-//!    hour, or when an operator confirms it.
+//!    hour, or when an operator confirms it (`time/jump.rs`).
 //! 3. **Nodes stay together.** A node that is far ahead of a majority of the others falls back to their time. A node that is far behind
 //!    a majority, or behind in a tie, advances. The *agreed time* is the latest cluster time that a majority has reached. Nodes store it
 //!    and send it to each other, so one node's observation counts for all. It runs 10% slower between observations, so that one fast
@@ -19,6 +19,7 @@
 //! Safety does not depend on this file. It decides which timestamps writes get, and which remote timestamps are accepted.
 //! `time/model.rs` checks the rules alone, under random faults.
 
+mod jump;
 mod readings;
 
 use std::ops::Range;
@@ -27,14 +28,14 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::key::NodeId;
 use crate::limits::{
-    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_ADOPTED_MS, CLOCK_JUMP_MS, CLOCK_RESERVE_MS, CLOCK_SLEW,
-    CLOCK_SLOWED, CLOCK_TRUSTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
-    ROUND_TRIP_UNKNOWN_MS,
+    CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_RESERVE_MS, CLOCK_SLEW, CLOCK_SLOWED,
+    CLOCK_TRUSTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS, ROUND_TRIP_UNKNOWN_MS,
 };
 use crate::mutants::{Mutant, Rules};
 use crate::topology::Topology;
 use crate::unstable::{ClockReport, TimeStatus};
 
+use jump::Jump;
 pub(crate) use readings::HeartbeatTime;
 use readings::{Bounds, Reading, Readings};
 
@@ -60,6 +61,8 @@ pub(crate) struct StoredTime {
     pub(crate) agreed: Hlc,
     /// How far the wall clock had jumped ahead of cluster time, in milliseconds, or 0.
     pub(crate) wall_lead_ms: u64,
+    /// The cluster times in the schedule of a pending jump: when it is due, and until when it is held. Both are 0 without a jump.
+    pub(crate) schedule_ms: (u64, u64),
 }
 
 /// How well a node knows cluster time.
@@ -86,13 +89,6 @@ struct Survey {
     others: Option<Bounds>,
 }
 
-/// A calendar time far ahead of cluster time.
-#[derive(Clone, Copy, Debug)]
-struct Jump {
-    to: Offset,
-    adopted_at: Duration,
-}
-
 /// The clocks of a cluster as one node knows them.
 #[derive(Clone, Debug)]
 pub(crate) struct Time {
@@ -114,6 +110,8 @@ pub(crate) struct Time {
     wall_lead: Offset,
     calendar: Offset,
     jump: Option<Jump>,
+    /// The cluster time that this node had before it fell back by more than a minute.
+    abandoned: Option<Offset>,
     /// Cluster time.
     time: Offset,
     /// The moment up to which `time` has been moved toward `calendar`.
@@ -137,6 +135,7 @@ impl Time {
         let unless = |mutant, value| if rules.broken(mutant) { 0 } else { value };
         let wall_lead_ms = unless(Mutant::JumpForgotten, stored.wall_lead_ms);
         let agreed = offset(unless(Mutant::AgreedTimeForgotten, stored.agreed.ms()), now);
+        let (due_ms, held_ms) = stored.schedule_ms;
         let mut time = Time {
             rules,
             readings: Readings::new(me, topology, rules),
@@ -150,7 +149,12 @@ impl Time {
             wall,
             wall_lead: offset(wall_lead_ms, Duration::ZERO),
             calendar: wall,
-            jump: None,
+            jump: (due_ms > 0).then_some(Jump {
+                to: wall,
+                due_ms,
+                held_ms,
+            }),
+            abandoned: None,
             time: wall,
             slewed_at: now,
             agreed,
@@ -204,6 +208,9 @@ impl Time {
         if millis(trip) <= JUMP {
             self.readings.record(peer, Reading::new(sent, trip, now));
         }
+        if let Some(schedule) = sent.report.and_then(|it| it.jump) {
+            self.merge_schedule(schedule, now);
+        }
         self.survey = None;
         if !self.rules.broken(Mutant::AgreedTimeKept) {
             self.agree(offset(sent.agreed_ms, now) - ROUNDED, now);
@@ -218,13 +225,18 @@ impl Time {
     }
 
     /// Adopts calendar time with the next call of `step`, if a majority of wall clocks shows about the time that an operator has confirmed.
+    /// The adoption waits for the durations that hold the jump.
     pub(crate) fn confirm(&mut self, calendar_ms: u64, now: Now) {
         let now = self.step(now).monotonic;
         if let Some(shown) = self.survey.and_then(|it| it.wall_clocks)
             && (shown.least - offset(calendar_ms, now)).abs() <= JUMP
             && self.is_established()
         {
-            self.agree(shown.least, now);
+            let present_ms = self.cluster_ms(now);
+            match &mut self.jump {
+                Some(jump) => jump.due_ms = jump.due_ms.min(present_ms),
+                None => self.agree(shown.least, now),
+            }
         }
     }
 
@@ -386,16 +398,12 @@ impl Time {
             false => self.calendar,
         };
         self.calendar = self.prefer_wall(shown.map_or(likely, |it| it.nearest(likely)));
-        if self.calendar <= self.time + JUMP || !self.is_established() {
+        if self.calendar <= self.time + JUMP {
             self.jump = None;
-        } else if let Some(Bounds { least: to, .. }) = shown {
-            let lasts = Duration::from_millis(CLOCK_JUMP_ADOPTED_MS);
-            let same = self.jump.filter(|it| (it.to - to).abs() <= JUMP);
-            let adopted_at = now + lasts;
-            let jump = self.jump.insert(same.unwrap_or(Jump { to, adopted_at }));
-            if now >= jump.adopted_at || self.rules.broken(Mutant::JumpFollowed) {
-                self.agree(to, now);
-            }
+        } else if let Some(Bounds { least: to, .. }) = shown.filter(|_| self.is_established())
+            && (self.follow_jump(to, now) || self.rules.broken(Mutant::JumpFollowed))
+        {
+            self.agree(to, now);
         }
     }
 
@@ -417,11 +425,16 @@ impl Time {
         if let Some(others) = self.survey.and_then(|it| it.others)
             && self.time > others.least.max(reached) + APART_MAX
         {
+            let own = Some(self.time).filter(|_| self.is_established());
             self.time = self.time.min(others.most.max(reached));
+            self.abandoned = self.abandoned.max(own);
         }
         if self.time < reached - APART_MAX {
             self.time = self.prefer_wall(reached);
+            // The jump must not extend the durations of the step that adopts it.
+            self.jump.take_if(|it| it.to <= self.time + JUMP);
         }
+        self.abandoned.take_if(|it| *it <= self.time + JUMP);
     }
 
     /// The latest time whose timestamps this node must accept.
@@ -523,7 +536,13 @@ impl Time {
         ClockReport {
             wall_ms: at(now, wall).wall_ms,
             is_established: self.is_established(),
+            jump: self.jump_schedule(now),
         }
+    }
+
+    /// The value for [`StoredTime::schedule_ms`].
+    pub(crate) fn schedule_ms(&self) -> (u64, u64) {
+        self.jump.map_or((0, 0), |it| (it.due_ms, it.held_ms))
     }
 
     /// The value for [`StoredTime::agreed`].
@@ -562,7 +581,14 @@ impl Time {
             lead_ms,
             unconfirmed_ms: (self.present_ms() - passed).unsigned_abs(),
             jump_adopted_in: (self.jump.filter(|_| -lead_ms > JUMP))
-                .map(|it| it.adopted_at.saturating_sub(self.read_at)),
+                .map(|it| {
+                    it.adopted_ms()
+                        .saturating_sub(self.cluster_ms(self.read_at))
+                })
+                .map(Duration::from_millis),
+            is_jump_held: self
+                .jump
+                .is_some_and(|it| (it.due_ms..it.held_ms).contains(&self.cluster_ms(self.read_at))),
             converges_in: Duration::from_millis(slewed_ms),
             is_established: self.is_established(),
             hears_majority: wall_clocks.is_some(),

@@ -9,10 +9,13 @@ use crate::layout;
 use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_WAITED_MS};
 use crate::mutants::Mutant;
 use crate::port::Family;
+use crate::register::intent::IntentStep;
 use crate::request::Level;
-use crate::unstable::{Envelope, Event, Message, Request, TimeStatus};
+use crate::unstable::{Command, Envelope, Event, Message, Request, TimeStatus};
 
 use super::time::{self, HeartbeatTime};
+use crate::replica::admission::ttl_of;
+use crate::replica::pending::JobId;
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 
@@ -124,12 +127,39 @@ impl Replica {
         }
     }
 
+    /// How much cluster time the value that a request writes must last, or `None` if it does not expire.
+    pub(crate) fn lifetime_of(&self, request: &Request) -> Option<Duration> {
+        ttl_of(&self.topology, request).map(|it| self.time.lifetime(it))
+    }
+
+    /// Keeps a pending jump from ending the values that a job is about to write.
+    pub(crate) fn start_lifetimes(&mut self, id: JobId) {
+        let request = self.jobs.get(&id).map(|it| &it.request);
+        let Some(request) = request.filter(|it| !it.command.is_read()) else {
+            return;
+        };
+        let versions = match &request.command {
+            Command::Intent(_, IntentStep::Prepare(prepare)) => &prepare.versions[..],
+            _ => &[],
+        };
+        let own = versions.iter().filter(|it| it.ttl_ms > 0);
+        let own = own.map(|it| Duration::from_millis(it.ttl_ms));
+        for ttl in own.chain(ttl_of(&self.topology, request)) {
+            self.time.start_duration(ttl);
+        }
+    }
+
     /// Stores a new upper bound of the hybrid clock if one is due, and the times with which the node resumes after a restart.
     pub(crate) fn store_time(&mut self, turn: &mut Turn<'_>, may_issue: bool) {
         let lead_ms = self.time.wall_lead_ms();
         if lead_ms.abs_diff(self.stored_time.wall_lead_ms) > WALL_LEAD_PRECISION_MS {
             self.stored_time.wall_lead_ms = lead_ms;
             turn.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
+        }
+        let schedule_ms = self.time.schedule_ms();
+        if schedule_ms != self.stored_time.schedule_ms && self.writes_format_6() {
+            self.stored_time.schedule_ms = schedule_ms;
+            turn.store(Family::Meta, layout::JUMP.into(), &schedule_ms);
         }
         let reserved = may_issue.then(|| self.clock.reserve()).flatten();
         // A node that has fallen back to the time of its peers must not offer them its old time after a restart.

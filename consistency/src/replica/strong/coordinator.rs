@@ -36,6 +36,7 @@ use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
+use crate::replica::sessions::time::Time;
 use crate::replica::step::Turn;
 use crate::replica::strong::StrongState;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
@@ -101,6 +102,8 @@ impl Replica {
             self.finish(turn, id, Err(refusal));
             return;
         }
+        self.withhold_lost_dependencies(turn.now.monotonic, id);
+        self.start_lifetimes(id);
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::CasFalseFromCache) && self.cas_false_from_cache(turn, id, &row)
         {
@@ -204,6 +207,7 @@ impl Replica {
     /// Removes cancelled and expired requests from a batch that has not been proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
+        let time = &self.time;
         if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
             let operation = |id: &JobId| {
@@ -211,7 +215,7 @@ impl Replica {
                 Some(Operation {
                     priority: job.priority,
                     claim_extension_ms: job.claim_extension_ms,
-                    ..operation_of(topology, &job.request, resets)?
+                    ..operation_of(topology, time, &job.request, resets)?
                 })
             };
             group.operations = group.jobs.iter().filter_map(operation).collect();
@@ -778,11 +782,20 @@ fn payload(command: &Command) -> usize {
 /// (`value/counter.rs`). Otherwise, the delete subtracts the counter's current value.
 pub(super) fn operation_of(
     topology: &Topology,
+    time: &Time,
     request: &Request,
     resets: bool,
 ) -> Option<Operation> {
     let action = match &request.command {
         Command::Get(_) | Command::Intent(_, IntentStep::Read) => Action::Read,
+        Command::Intent(_, IntentStep::Prepare(prepare)) => {
+            let mut prepare = prepare.clone();
+            for version in prepare.versions.iter_mut().filter(|it| it.ttl_ms > 0) {
+                let lifetime = time.lifetime(Duration::from_millis(version.ttl_ms));
+                version.ttl_ms = lifetime.as_millis() as u64;
+            }
+            Action::Intent(IntentStep::Prepare(prepare))
+        }
         Command::Intent(_, step) => Action::Intent(step.clone()),
         Command::Put(_, value) => Action::Put(value.clone()),
         Command::Delete(row) if resets && topology.holds(row) == Some(ValueType::Counter) => {
@@ -808,7 +821,7 @@ pub(super) fn operation_of(
     Some(Operation {
         request: request.request_id,
         deps: request.context.clone(),
-        ttl: ttl_of(topology, request),
+        ttl: ttl_of(topology, request).map(|it| time.lifetime(it)),
         keeps_ttl: request.keeps_ttl,
         ..Operation::new(action)
     })

@@ -41,13 +41,15 @@ const BUCKETS: usize = 1 << 14;
 
 /// The key prefixes of the metadata that changes often and that no message of the strong register depends on. A write to any other
 /// metadata delays all those messages until it is durable.
-const UNRELATED_METADATA: [&[u8]; 9] = [
+const UNRELATED_METADATA: [&[u8]; 11] = [
     layout::INDEX_METADATA,
     layout::SEQUENCE,
     layout::LOGS,
     layout::SEEN,
     layout::AGREED,
     layout::WALL_LEAD,
+    layout::JUMP,
+    layout::MIXING,
     layout::SAFE,
     layout::VOUCHED,
     layout::HISTORY,

@@ -83,7 +83,7 @@ impl Replica {
         }
         let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
         let request = &self.jobs.get(&id)?.request;
-        let operation = operation_of(&self.topology, request, self.resets_counters())?;
+        let operation = operation_of(&self.topology, &self.time, request, self.resets_counters())?;
         let batch = Batch {
             proposer: place.ballot.origin,
             group: place.ballot.n,

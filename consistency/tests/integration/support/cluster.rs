@@ -155,7 +155,7 @@ pub(crate) struct Cluster {
 }
 
 /// The format that all nodes of a cluster read unless a script says otherwise.
-pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_5;
+pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_6;
 
 /// The delay between a node's return to the `voting` state and the merge of the late writes from its outdated store.
 const MERGED_AFTER: Duration = Duration::from_secs(3);

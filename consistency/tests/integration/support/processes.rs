@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_5;
+use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
@@ -139,6 +139,7 @@ impl Cluster {
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
         call.describe(topology, self.format() >= FORMAT_5);
+        call.has_format_6 = self.format() >= FORMAT_6;
         if let Some(replica) = replica {
             call.measure_link(&replica.status(self.now_at(node)));
         }

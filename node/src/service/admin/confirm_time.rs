@@ -33,7 +33,7 @@ impl Edge {
             .await
     }
 
-    /// Returns when this node uses the confirmed time.
+    /// Returns when this node uses the confirmed time, or has scheduled that for the end of the durations that hold the jump.
     async fn confirm_time(&self, confirmed_ms: u64) -> Result<v1::ConfirmTimeReply, Failure> {
         let driver = &self.driver;
         let (time, calendar_ms) = (driver.time_status(), driver.calendar_ms());
@@ -50,6 +50,9 @@ impl Edge {
             }
         };
         if tokio::time::timeout(ADOPTED_WITHIN, adopted).await.is_err() {
+            if driver.time_status().is_jump_held {
+                return Ok(v1::ConfirmTimeReply { advanced_ms: 0 });
+            }
             let message = "the node has not adopted the time yet, and may not know the clocks of a majority of regions; run \
                            `hansa check` to see whether the jump is still pending";
             let refusal = Refusal::maybe_applied(Reason::UnknownOutcome, message);

@@ -68,8 +68,8 @@ Example:
         name = "confirm-time",
         after_help = "\
 If the clocks of a majority of regions jump ahead by more than a minute, the cluster ignores the jump for an hour. \
-This command shows cluster time and the time of the clocks. With --yes, it moves cluster time ahead on all nodes now. \
-Values whose TTL ends between the two times expire at once. This cannot be undone.
+This command shows cluster time and the time of the clocks. With --yes, it moves cluster time ahead on all nodes, \
+as soon as the short TTLs that have started since the jump have ended. Values from before the jump whose TTL ends between the two times expire at once. This cannot be undone.
 
 An edge site has its own time. To confirm it, give the site's endpoint.
 

@@ -90,8 +90,8 @@ impl Times {
             )
         } else {
             format!(
-                "Confirming moves cluster time ahead by {difference}. Values whose TTL ends between the two times expire at once, \
-                 including locks. This cannot be undone.\nNothing was changed. If the calendar time is right, run:\n  \
+                "Confirming moves cluster time ahead by {difference}. Values from before the jump whose TTL ends between the two times \
+                 expire at once, including locks. This cannot be undone.\nNothing was changed. If the calendar time is right, run:\n  \
                  {command} --if-jump {} --yes",
                 self.lead_ms.unsigned_abs() / 1000
             )
@@ -130,11 +130,16 @@ pub(crate) async fn run(output: Output, args: &ConfirmTimeArgs) -> Result<Code, 
     }
     let confirmed = admin.confirm_time(times.confirmed_ms(args.if_jump)).await;
     let advanced = confirmed.map_err(|error| Failure::Call(error, TIME.to_owned()))?;
-    let text = format!(
-        "{}Cluster time has moved ahead by {}, and now matches calendar time.\n",
-        times.lines(),
-        readable_duration(advanced)
-    );
+    let outcome = match advanced.is_zero() {
+        true => "The time is confirmed. Cluster time moves ahead when the short-lived values that were written since the jump have \
+                 expired. `hansa check` shows how long that takes."
+            .to_owned(),
+        false => format!(
+            "Cluster time has moved ahead by {}, and now matches calendar time.",
+            readable_duration(advanced)
+        ),
+    };
+    let text = format!("{}{outcome}\n", times.lines());
     let printed = output.either(&times.json(true), &text);
     code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }

@@ -292,6 +292,11 @@ impl Replica {
         self.membership.format >= u64::from(crate::configuration::FORMAT_5)
     }
 
+    /// Whether this node writes stored format 6.
+    pub(crate) fn writes_format_6(&self) -> bool {
+        self.membership.format >= u64::from(crate::configuration::FORMAT_6)
+    }
+
     /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.
     pub(crate) fn deciders_missed(&self, now: Duration) -> Vec<NodeId> {
         let votes = |node| match self.peers.get(&node) {

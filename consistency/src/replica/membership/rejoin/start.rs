@@ -143,6 +143,7 @@ pub(crate) struct StoredState {
     /// The *agreed time*, the latest time that the clocks of a majority of regions had shown, at the moment when `clock` was stored.
     pub(crate) agreed: Hlc,
     pub(crate) wall_lead_ms: u64,
+    pub(crate) schedule_ms: (u64, u64),
     pub(crate) raised_start: u64,
     /// The timestamp of this node's newest entry in any shard.
     pub(crate) newest: Hlc,
@@ -228,6 +229,7 @@ impl StoredState {
             clock: read_meta(reader, layout::CLOCK)?.unwrap_or(Hlc::ZERO),
             agreed: read_meta(reader, layout::AGREED)?.unwrap_or(Hlc::ZERO),
             wall_lead_ms: read_meta(reader, layout::WALL_LEAD)?.unwrap_or(0),
+            schedule_ms: read_meta(reader, layout::JUMP)?.unwrap_or_default(),
             raised_start: read_meta(reader, layout::RAISED_START)?.unwrap_or(0),
             newest,
             sequence: read_meta(reader, layout::SEQUENCE)?.unwrap_or(0),

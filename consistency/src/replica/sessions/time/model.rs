@@ -107,6 +107,14 @@ impl Model {
         time.commit();
     }
 
+    /// Writes a value with a time to live, and returns the cluster time that it lasts.
+    pub(super) fn start_duration(&mut self, node: usize, ttl_ms: i64) -> i64 {
+        let time = self.machines[node].time.as_mut().expect("a running node");
+        let ttl = Duration::from_millis(ttl_ms as u64);
+        time.start_duration(ttl);
+        millis(time.lifetime(ttl))
+    }
+
     pub(super) fn confirm(&mut self, node: usize, off: i64) {
         let (now, calendar_ms) = (self.now(node), WALL_MS + self.elapsed_ms + off);
         let time = self.machines[node].time.as_mut().expect("a running node");
@@ -162,6 +170,7 @@ impl Model {
         machine.stored = StoredTime {
             agreed: time.last_established(now),
             wall_lead_ms: time.wall_lead_ms(),
+            schedule_ms: time.schedule_ms(),
         };
         Some(HeartbeatTime {
             clock_ms: time.cluster_ms(now),

@@ -64,6 +64,70 @@ fn the_hour_starts_again_if_the_clocks_jump_again() {
 }
 
 #[test]
+fn the_hour_continues_after_a_restart() {
+    for regions in [&[1][..], &[1, 1, 1]] {
+        let mut model = Model::new(regions, 0);
+        model.set_clocks(model.all(), DAY);
+        model.run(3000);
+        model.all().for_each(|node| model.start(node));
+        model.run(590);
+        assert_times(&model, 0, DAY);
+        model.run(15);
+        assert_times(&model, DAY, DAY);
+    }
+}
+
+#[test]
+fn a_duration_is_extended_only_if_it_spans_the_adoption() {
+    let mut model = Model::new(&[1], 0);
+    model.set_clocks([0], DAY);
+    model.run(3);
+    assert_eq!(model.start_duration(0, 8 * HOUR), 8 * HOUR + DAY);
+    assert_eq!(model.start_duration(0, 30_000), 30_000);
+    model.run(3580);
+    assert_eq!(model.start_duration(0, 30_000), 30_000 + DAY);
+    model.run(20);
+    assert_times(&model, DAY, DAY);
+    assert_eq!(model.start_duration(0, 8 * HOUR), 8 * HOUR);
+}
+
+#[test]
+fn a_confirmation_waits_for_a_duration_that_another_node_has_started() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    model.set_clocks(model.all(), DAY);
+    model.run(3);
+    assert_eq!(model.start_duration(0, 300_000), 300_000);
+    model.run(2);
+    model.stop(0);
+    model.confirm(1, DAY);
+    model.run(290);
+    assert_times(&model, 0, DAY);
+    // Further durations cannot postpone the adoption.
+    assert_eq!(model.start_duration(2, 30_000), 30_000 + DAY);
+    model.run(15);
+    assert_times(&model, DAY, DAY);
+}
+
+#[test]
+fn the_time_of_the_only_running_node_is_adopted_once_the_paused_clocks_are_corrected() {
+    let mut model = Model::new(&[1, 1, 1], 0);
+    for _ in 0..3600 {
+        model.machines[0].is_cut_off = true;
+        model.run(1);
+        for paused in &mut model.machines[1..] {
+            paused.monotonic_off -= 1000;
+            paused.wall_off -= 1000;
+        }
+    }
+    model.machines[0].is_cut_off = false;
+    model.run(10);
+    assert!(model.cluster_time(0) < -60_000);
+    model.set_clocks(model.all(), 0);
+    model.run(4);
+    assert_times(&model, 0, 0);
+}
+
+#[test]
 fn a_confirmation_needs_a_majority_that_shows_the_confirmed_time() {
     let mut model = Model::new(&[1, 1, 1], 0);
     model.set_clocks([0], DAY);
