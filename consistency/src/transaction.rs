@@ -69,9 +69,10 @@ use crate::index::UniqueIndex;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::mutants::Rules;
 use crate::record::RequestId;
+use crate::request::Level;
 use crate::session::Context;
 use crate::topology::Topology;
-use crate::unstable::{Reason, Refusal, Reply, Request};
+use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 pub use crate::limits::transactions::{
     RECORD_TTL_MS, TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX,
@@ -201,6 +202,8 @@ pub struct Call {
     pub link: LinkDelay,
     /// Whether the cluster writes stored format 5, which groups and separate deciding records need.
     pub has_format_5: bool,
+    /// Whether the cluster writes stored format 6, in which the local reads of a transaction wait for its token as a strong request does.
+    pub has_format_6: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
     pub is_restricted: bool,
     /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
@@ -232,6 +235,7 @@ impl Call {
             quorums: Quorums::new(),
             link: LinkDelay::default(),
             has_format_5: false,
+            has_format_6: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,
             read_bytes_max: TRANSACTION_BYTES_MAX,
@@ -251,6 +255,23 @@ impl Call {
         }
         let keyspaces = self.keyspaces.values();
         self.quorums = keyspaces.map(|it| it.voters.clone()).collect();
+    }
+
+    /// The request that reads a row from the nearest replica, in the call's session.
+    pub fn local_read(&self, row: &Row) -> Request {
+        let command = match self.has_format_6 && !self.context.is_empty() {
+            true => Command::Intent(row.clone(), IntentStep::Read),
+            false => Command::Get(row.clone()),
+        };
+        // A session read can wait for another region.
+        let level = match self.region {
+            Some(_) => Level::Eventual,
+            None => Level::Session,
+        };
+        Request {
+            context: self.context.clone(),
+            ..Request::new(command, level, self.deadline)
+        }
     }
 
     /// Whether a verdict may write a target.

@@ -95,7 +95,7 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
             Reason::LevelNotSupported,
             "compare-and-set requires level strong",
         ),
-        (Command::Intent(..), Level::Eventual | Level::Session) => refuse(
+        (Command::Intent(..), Level::Eventual | Level::Session) if !command.is_read() => refuse(
             Reason::LevelNotSupported,
             "transactions require level strong",
         ),

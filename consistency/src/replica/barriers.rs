@@ -116,6 +116,7 @@ impl Replica {
         let keyspaces = (0..).map(KeyspaceId).zip(&self.topology.keyspaces);
         let strong_only = keyspaces.filter(|it| it.1.mixing == Mixing::StrongOnly);
         let strong_only: BTreeSet<KeyspaceId> = strong_only.map(|it| it.0).collect();
+        self.sessions.weak.follow_mixing(version, &strong_only);
         let barriers = &mut self.barriers;
         let risen = barriers.adopt_unique(version, &listed);
         if !risen.is_empty() || !strong_only.is_subset(&barriers.strong_only) {

@@ -59,6 +59,7 @@ impl Replica {
         self.restore_history(reader)?;
         self.restore_tally();
         self.restore_closed_timestamps(reader)?;
+        self.restore_mixing_progress(reader)?;
         self.raise_barriers();
         Ok(self)
     }

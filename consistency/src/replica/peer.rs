@@ -184,8 +184,6 @@ pub(crate) struct Peer {
     pub(crate) applied: PeerProgress,
     /// The configuration version in the peer's newest heartbeat.
     pub(crate) configuration: Option<u64>,
-    /// The time of the heartbeat since which the peer has marked its weak writes (`sessions/weak.rs`).
-    pub(crate) marks_since: Option<Hlc>,
     /// The time of the peer's first heartbeat behind all barriers (`barriers.rs`).
     pub(crate) passed_barriers_at: Option<Hlc>,
     pub(crate) store: StoreName,
@@ -274,7 +272,6 @@ impl Peer {
             stage_done: 0,
             applied: PeerProgress::default(),
             configuration: None,
-            marks_since: None,
             passed_barriers_at: None,
             store: 0,
             last_ping: None,

@@ -10,6 +10,7 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::register::intent::Priority;
 use crate::request::Applied;
+use crate::session::Context;
 use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 use super::internal_events::InternalEvent;
@@ -85,6 +86,8 @@ pub(crate) struct Job {
     /// From the request's session token: the end of the newest time range of lost writes against which the session has already been checked
     /// (`sessions/losses.rs`).
     pub(crate) loss_mark: Option<Hlc>,
+    /// The token as it was received, while part of it is withheld from `request` (`sessions/dependencies.rs`).
+    pub(crate) whole_token: Option<Box<Context>>,
     /// The rank of a strong request that has met the lock of a transaction.
     pub(crate) priority: Option<Priority>,
     /// The milliseconds that a slow link adds to the claim of the request's next operation.
@@ -127,6 +130,7 @@ impl Replica {
         let job = Job {
             token_stage: request.context.set_stage(0),
             loss_mark: request.context.set_loss_mark(None),
+            whole_token: None,
             requester,
             request,
             stage: JobStage::Clean,
@@ -166,9 +170,10 @@ impl Replica {
         id: JobId,
         mut result: Result<Reply, Refusal>,
     ) {
-        let Some(job) = self.close_job(id) else {
+        let Some(mut job) = self.close_job(id) else {
             return;
         };
+        job.return_token(&mut result);
         self.forget_lost_causes(&job.request, &mut result);
         if let Err(refusal) = &mut result {
             self.explain_regional(&job.request, refusal);
@@ -296,9 +301,9 @@ impl Replica {
             ),
             JobStage::Session => Refusal::not_applied(
                 Reason::SessionUnavailable,
-                "this node could not confirm before the deadline that it has all writes that this session has seen; retry, or use the \
-                 region that the session last used. If a node is down, this can happen in every region: start that node, or send the \
-                 request without the session token",
+                "this node could not confirm before the deadline that it has all writes that this session has seen, so nothing was applied. \
+                 If the region or node that the session last used is down, this happens in every region until it returns or is evicted. \
+                 To continue without those writes, start a new session, or use level eventual; otherwise retry",
             ),
             JobStage::Clean => Refusal::not_applied(
                 Reason::DeadlineExceeded,

@@ -50,7 +50,7 @@
 //! # Invariants
 //!
 //! * A request at level `session` or `strong` is served only by a replica that covers its token, unless it is a strong
-//!   request that cannot miss the writes in question (`weak.rs`).
+//!   request that cannot miss the writes in question (`weak.rs`). Writes that only an evicted region has do not count.
 //! * A closed timestamp never passes an entry that is missing here. A value that is too low only delays requests, and
 //!   the value can be lowered, for example during rebalancing.
 //! * A heartbeat advances its sender's closed timestamp only if the sender is voting and the list of logs is complete.
@@ -76,9 +76,11 @@
 //! 7. `time.rs`: protection against wrong wall clocks. `timekeeping.rs` applies it to the replica.
 //! 8. `losses.rs`: reporting lost writes to the sessions that may have seen them.
 //! 9. `precision.rs`: the nodes that a token names. `weak.rs`: strong requests that need not wait for their token.
+//!    `dependencies.rs`: the part of a token that such requests, and eventual writes, do not store.
 
 mod by_node;
 mod cut_off;
+mod dependencies;
 mod failover;
 mod freshness;
 mod full_disk;
@@ -124,7 +126,7 @@ pub(super) struct Sessions {
     vouched: vouching::VouchedTimestamps,
     stable: stable::StableLag,
     pub(super) confirmed: precision::Confirmed,
-    weak: weak::WeakWrites,
+    pub(super) weak: weak::WeakWrites,
     /// Whether a change stream is being read on this node.
     listens: bool,
     /// Until when such a stream may be waiting for the closed timestamps of all regions (`changes/copies.rs`).

@@ -376,7 +376,17 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         self.end_call(participant, Err(failed));
     }
 
-    fn end_call(&mut self, mut participant: Participant<M>, result: Result<Committed, Failed>) {
+    fn end_call(&mut self, mut participant: Participant<M>, mut result: Result<Committed, Failed>) {
+        let seen = match &mut result {
+            Ok(committed) => Some(&mut committed.reply.context),
+            Err(failed) => Some(&mut failed.refusal.context).filter(|it| !it.is_empty()),
+        };
+        // The steps may have withheld part of the member's token from the group (`replica/sessions/dependencies.rs`).
+        if let Some(seen) = seen {
+            let mut token = participant.call.context.clone();
+            token.advance(seen);
+            *seen = token;
+        }
         let is_unknown = matches!(&result, Err(it) if it.refusal.applied == Applied::Maybe);
         let is_delivered = participant.member.reply(result);
         self.is_cancelled = !is_delivered && {

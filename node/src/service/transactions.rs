@@ -32,14 +32,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hansa_consistency::configuration::{FORMAT_4, FORMAT_6};
-use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
+use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
     Verdict,
 };
-use hansa_consistency::unstable::{Command, Reason, Request};
+use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
@@ -218,7 +217,8 @@ impl Edge {
         // If the format is known to be older, the core rejects the first step.
         self.await_format(FORMAT_4, call.deadline).await?;
         call.describe(names.topology(), self.writes_format_5());
-        if matches!(self.writes_format(FORMAT_6), Ok(true)) {
+        call.has_format_6 = matches!(self.writes_format(FORMAT_6), Ok(true));
+        if call.has_format_6 {
             call.digests.reverse();
         }
         call.measure_link(&self.driver.status());
@@ -241,17 +241,14 @@ impl Edge {
         Ok(Accepted::new(caller, admitted, running.await?, evaluate))
     }
 
-    /// Waits until this region has the writes that the session has seen. Otherwise a group would wait for them, with all of its members.
+    /// Waits until this region has the writes of the session that the call needs. Otherwise a group would wait for them, with all of its members.
     async fn await_session(&self, caller: Caller, call: &Call) -> Result<(), Failure> {
         if call.context.is_empty() || call.region.is_some() || !call.may_write() {
             return Ok(());
         }
         let rows = call.targets.iter().map(|it| (it.row.shard(), &it.row));
-        let get = |row: &Row| Request {
-            context: call.context.clone(),
-            ..Request::new(Command::Get(row.clone()), Level::Session, call.deadline)
-        };
-        let requests = BTreeMap::from_iter(rows).into_values().map(get).collect();
+        let rows = BTreeMap::from_iter(rows).into_values();
+        let requests = rows.map(|it| call.local_read(it)).collect();
         let results = NodeHost { edge: self, caller }.send(requests).await;
         match results.into_iter().find_map(Result::err) {
             Some(refusal) => Err(Failure::from_refusal(self.names().cluster(), refusal)),

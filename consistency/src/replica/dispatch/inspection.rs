@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
-use crate::key::{NodeId, OpId, Row, ShardId};
+use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::port::{Damaged, Reader};
 use crate::record::RequestId;
 use crate::topology::Topology;
@@ -26,6 +26,12 @@ use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer};
 
 pub use crate::replica::summaries::SummaryAudit;
+
+/// The regions that have a node which a replica cannot reach.
+pub fn partly_unreachable(replica: &Replica, now: Duration) -> impl Iterator<Item = RegionId> {
+    let peers = replica.peers.values().filter(move |it| !it.reachable(now));
+    peers.map(|it| it.region)
+}
 
 /// The slot records that a restarted voter reads for one strong scan.
 pub const RANGE_SLOTS_MAX: usize = crate::limits::indexes::RANGE_SLOTS_MAX;

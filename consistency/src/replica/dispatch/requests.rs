@@ -33,6 +33,9 @@ impl Replica {
 
     /// Validates a request in progress (a *job*), and routes it to the node or subsystem that serves it.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
+        if let Some(job) = self.jobs.get_mut(&id) {
+            job.restore_token();
+        }
         if !self.admits_stage(turn, id) {
             return;
         }
@@ -119,7 +122,11 @@ impl Replica {
                     self.wait_for_session(turn, id, shard);
                 }
             }
-            Level::Eventual | Level::Session => self.serve_local(turn, id, shard),
+            Level::Eventual | Level::Session => {
+                self.withhold_lost_dependencies(turn.now.monotonic, id);
+                self.start_lifetimes(id);
+                self.serve_local(turn, id, shard);
+            }
         }
     }
 

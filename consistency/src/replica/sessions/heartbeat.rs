@@ -91,6 +91,7 @@ impl Replica {
             self.store_all_seen(turn);
         }
         self.store_vouched(turn);
+        self.store_mixing_progress(turn);
         let known = |(node, peer): (&NodeId, &Peer)| {
             let before = self.sessions.closed_timestamps.known.get(node).copied();
             let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());

@@ -30,6 +30,7 @@ use crate::replica::peer::PullPurpose;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
 use crate::replica::replies::{OTHER_LEVEL, context_of, unknown};
 use crate::replica::sessions::cut_off::is_weak_write;
+use crate::replica::sessions::dependencies::waits_as_strong;
 use crate::replica::sessions::failover::needs_intact_region;
 use crate::replica::sessions::full_disk::holder_is_full;
 use crate::replica::sessions::losses::session_lost;
@@ -116,19 +117,24 @@ impl Replica {
         needed_until: impl Fn(NodeId) -> Hlc,
     ) -> Option<(Writer, Hlc)> {
         let held = self.shards.get(&shard)?;
+        let is_awaited =
+            |node: &NodeId| !self.is_written_off(*node, context.of_node(region, *node));
         let whole_region = Some((Writer { region, node: None }, context.get(region)));
         if region != self.me.region && self.lacks_missed(shard) {
             return whole_region;
         }
         // A region that does not hold the keyspace wrote nothing to it.
         let nodes = held.placement.writers().regions().get(&region)?;
-        if !held.ends_reached(nodes) {
+        if !held.ends_reached(nodes) && nodes.iter().any(is_awaited) {
             return whole_region;
         }
         // A node that a roster has closed may have been opened again. Only the later heartbeats of the others can rule that out.
         let closed_nodes = nodes.iter().filter(|it| held.is_closed(**it));
         let seen_of_closed = closed_nodes.map(|it| context.of_node(region, *it)).max();
-        let mut open = nodes.iter().copied().filter(|it| !held.is_closed(*it));
+        let mut open = nodes
+            .iter()
+            .copied()
+            .filter(|it| !held.is_closed(*it) && is_awaited(it));
         open.find_map(|node| {
             let (seen, closed) = (
                 context
@@ -168,7 +174,7 @@ impl Replica {
             }
             Level::Session | Level::Strong => {
                 // A regional request must not depend on another region.
-                let is_regional = request.level == Level::Strong
+                let is_regional = waits_as_strong(request)
                     && self.is_regional(shard)
                     && !self.rules.broken(Mutant::RegionalWaitsForToken);
                 let mut seen = request

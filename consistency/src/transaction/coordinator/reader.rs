@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::key::Row;
-use crate::request::{Found, Level};
+use crate::request::Found;
 use crate::transaction::record::is_record;
 use crate::transaction::steps::{Steps, unexpected_answer};
 use crate::transaction::{Call, Host, IntentAnswer, IntentStep, Observed};
-use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use crate::unstable::{Answer, Reason, Refusal, Reply, Request};
 
 /// A row, and the call in whose session and by whose deadline it is read.
 pub(super) type Wanted<'a> = (&'a Row, &'a Call);
@@ -71,18 +71,12 @@ impl<'a, H: Host> Reader<'a, H> {
                 true => *shared.entry((*row).clone()).or_insert(requests.len()),
                 false => requests.len(),
             };
-            // A session read can wait for another region.
-            let level = match call.region {
-                Some(_) => Level::Eventual,
-                None => Level::Session,
-            };
             match requests.get_mut(at) {
                 Some(request) => request.deadline = request.deadline.max(call.deadline),
                 None => requests.push(Request {
                     // An ID from the future must fail its own call here, and not the prepares of its whole group.
                     request_id: call.recorded_id().filter(|_| is_record(row)),
-                    context: call.context.clone(),
-                    ..Request::new(Command::Get((*row).clone()), level, call.deadline)
+                    ..call.local_read(row)
                 }),
             }
             at

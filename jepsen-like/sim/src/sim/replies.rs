@@ -25,7 +25,7 @@ mod writes;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hansa_consistency::key::{NodeId, OpId, Row, ShardId};
+use hansa_consistency::key::{NodeId, OpId, RegionId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::record::Change;
@@ -37,7 +37,6 @@ use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Tag};
 
 pub use self::counts::{Count, Counts};
-pub(super) use self::entries::covers;
 use self::facts::Facts;
 use super::node::Node;
 
@@ -172,7 +171,7 @@ impl Replies {
     }
 
     fn note_request(&mut self, id: NodeId, caller: Caller, request: &Request, now_us: u64) {
-        self.facts.note_request(request);
+        self.facts.note_request(request, now_us);
         // The network can duplicate a forwarded request, and the node serves the first copy.
         let requests = self.requests.entry(id).or_default();
         requests.entry(caller).or_insert_with(|| Arrival {
@@ -220,6 +219,11 @@ impl Replies {
                 }
             }
         }
+    }
+
+    /// The regions in which the node of the current step cannot reach a node.
+    pub(super) fn unreachable_regions(&self, now_us: u64) -> impl Iterator<Item = RegionId> {
+        self.facts.unreachable_since(now_us)
     }
 
     /// Notes that a node has synced its acceptance of a ballot.

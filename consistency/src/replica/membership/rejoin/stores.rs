@@ -16,7 +16,7 @@
 //! 1. `stores/eviction.rs`: deciding and applying an eviction.
 //! 2. This file: recognizing and replacing an outdated store.
 //! 3. `stores/late.rs`: *late writes*, which only the outdated store had. `stores/last_writes.rs` shows when there are none.
-//! 4. `stores/settled.rs`: when `stable` change streams continue without the region.
+//! 4. `stores/settled.rs`: when sessions and `stable` change streams continue without the region.
 //!
 //! `docs/internals/decisions/0024-an-evicted-region-begins-anew.md` gives the reasons.
 
@@ -25,6 +25,7 @@ mod last_writes;
 mod late;
 mod settled;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ pub(crate) struct EvictionState {
     late: LateWrites,
     last_writes: Option<last_writes::LastWrites>,
     settled: settled::SettledNodes,
+    /// For each settled node that has returned since startup, the time of its eviction. Its new store writes only later timestamps.
+    settled_until: BTreeMap<NodeId, Hlc>,
 }
 
 /// The `meta` records with which a node's new store starts after an eviction. They include the old store's evictions and its *rosters*,

@@ -19,7 +19,7 @@ use hansa_consistency::version::Dot;
 use crate::sim::disk::LostEntry;
 
 /// Whether a token has reached every timestamp of another context, including the time of its latest expiry.
-pub(in crate::sim) fn covers(token: &Context, other: &Context) -> bool {
+pub(super) fn covers(token: &Context, other: &Context) -> bool {
     token.covers(other) && token.newest() >= other.newest()
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::key::{NodeId, Row, ShardId, is_index_entry};
+use hansa_consistency::key::{NodeId, RegionId, Row, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::session::Context;
@@ -25,11 +25,17 @@ pub(super) struct Facts {
     pub(super) transaction_rows: BTreeSet<Row>,
     /// The tokens that were sent with each request ID.
     tokens: BTreeMap<(u64, u32), Vec<Context>>,
+    /// When each request ID has first reached a node.
+    arrived_us: BTreeMap<(u64, u32), u64>,
     /// When each node last wrote each row.
     changed_us: BTreeMap<(NodeId, Bytes), u64>,
     /// When each node last worked on the deletion of each shard.
     released_us: BTreeMap<(NodeId, ShardId), u64>,
     started_us: BTreeMap<NodeId, u64>,
+    /// When some node last could not reach a node of each region.
+    unreachable_us: BTreeMap<RegionId, u64>,
+    /// When some node last knew of a pending jump of the clocks.
+    jump_us: Option<u64>,
     /// Each node's highest synced acceptance for each row, and the time of its last one.
     votes: BTreeMap<(NodeId, Row), (Ballot, u64)>,
     /// Each topology, and when a node last used it.
@@ -42,12 +48,15 @@ impl Facts {
         self.started_us.insert(node, now_us);
     }
 
-    pub(super) fn note_request(&mut self, request: &Request) {
+    pub(super) fn note_request(&mut self, request: &Request, now_us: u64) {
         if let Command::Intent(row, _) = &request.command {
             self.transaction_rows.insert(row.clone());
         } else if let Some(id) = request.request_id {
             let tokens = self.tokens.entry((id.session, id.seq)).or_default();
             tokens.push(request.context.clone());
+            self.arrived_us
+                .entry((id.session, id.seq))
+                .or_insert(now_us);
         }
     }
 
@@ -73,6 +82,12 @@ impl Facts {
         let Some(replica) = &node.replica else {
             return;
         };
+        let unreachable = inspection::partly_unreachable(replica, node.now(now_us).monotonic);
+        self.unreachable_us
+            .extend(unreachable.map(|it| (it, now_us)));
+        if replica.time_status().jump_adopted_in.is_some() {
+            self.jump_us = Some(now_us);
+        }
         self.note_topology(inspection::topology(replica), now_us);
         let configuration = replica.configuration();
         if let Some(rebalancing) = configuration.and_then(|it| it.moves.under_way.as_ref()) {
@@ -98,6 +113,22 @@ impl Facts {
         let logs = self.acknowledged.entry(entry.shard).or_default();
         let log = logs.entry(entry.dot.origin).or_default();
         log.push((now_us, entry.clone()));
+    }
+
+    /// The regions in which some node could not reach a node, at any moment since a time.
+    pub(super) fn unreachable_since(&self, since_us: u64) -> impl Iterator<Item = RegionId> {
+        let regions = self.unreachable_us.iter();
+        regions.filter(move |it| *it.1 >= since_us).map(|it| *it.0)
+    }
+
+    pub(super) fn had_pending_jump(&self, since_us: u64) -> bool {
+        self.jump_us.is_some_and(|it| it >= since_us)
+    }
+
+    /// When the first attempt of a request has reached a node.
+    pub(super) fn first_arrival(&self, request: &Request) -> Option<u64> {
+        let id = request.request_id?;
+        self.arrived_us.get(&(id.session, id.seq)).copied()
     }
 
     pub(super) fn has_changed(&self, node: NodeId, row: &Row, since_us: u64) -> bool {

@@ -12,7 +12,8 @@
 //!
 //! # Exceptions
 //!
-//! - K1 skips the publish step of a transaction. Its coordinator merges the tokens of all steps.
+//! - K1 skips the publish step of a transaction. Its coordinator merges the tokens of all steps. The other steps may withhold the same
+//!   part as in W1.
 //! - The total in the reply to an increment below `strong` is not compared. It is the total that the replica knows, and the token covers
 //!   only the increment itself.
 //! - K5 and K6 skip retired tombstones, which every replica has applied. They also skip rows that the node may have written after it read
@@ -44,7 +45,11 @@ impl Comparison<'_> {
         let request = self.request;
         let sent = &request.context;
         if !sent.is_empty() && !is_publish(request) {
-            let holds = covers(token, sent) && token.stage() >= sent.stage();
+            let needed = match request.command {
+                Command::Intent(..) => self.shared_part(sent),
+                _ => sent.clone(),
+            };
+            let holds = covers(token, &needed) && token.stage() >= sent.stage();
             self.require(Count::RequestToken, holds, || {
                 format!("the token {token:?} does not cover the request's token")
             });

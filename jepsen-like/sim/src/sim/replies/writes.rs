@@ -1,7 +1,9 @@
 //! The property `logged_writes`: the log entry of an acknowledged write has what its request asked for.
 //!
-//! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else.
-//! - W2: a register's value expires after the request's time to live, or else after the keyspace's.
+//! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else. A request that does not wait for
+//!   its token may withhold the regions in which a node was unreachable.
+//! - W2: a register's value expires after the request's time to live, or else after the keyspace's. A pending jump of the clocks can
+//!   extend that time by more than a minute.
 //! - W3: with `keeps_ttl`, a `strong` write has the expiry of a value that it can have replaced.
 //!
 //! Any attempt of a request can have caused the entry, so W1 accepts the token of each attempt. `transactions/ledger.rs` checks the entries
@@ -11,9 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::key::Row;
+use hansa_consistency::limits::CLOCK_JUMP_MS;
 use hansa_consistency::replica::inspection;
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
+use hansa_consistency::topology::{Mixing, Topology};
 use hansa_consistency::unstable::{Answer, Command, Reply};
 use hansa_consistency::value::State;
 use hansa_consistency::version::Tag;
@@ -41,11 +45,41 @@ impl Comparison<'_> {
         }
     }
 
+    fn first_arrived_us(&self) -> u64 {
+        self.facts
+            .first_arrival(self.request)
+            .unwrap_or(self.arrived_us)
+    }
+
+    /// The part of a token that the request must not withhold from other sessions.
+    pub(super) fn shared_part(&self, token: &Context) -> Context {
+        let (request, since_us) = (self.request, self.first_arrived_us());
+        let id = request.command.shard().keyspace;
+        let has_no_weak_writes = |it: &Topology| {
+            it.is_regional(id)
+                || it
+                    .keyspace(id)
+                    .is_some_and(|it| it.mixing == Mixing::StrongOnly)
+        };
+        let is_strong =
+            request.level == Level::Strong || matches!(request.command, Command::Intent(..));
+        let skips_token = match is_strong {
+            true => self.facts.topologies(since_us).any(has_no_weak_writes),
+            false => request.level == Level::Eventual,
+        };
+        let unreachable: Vec<_> = self.facts.unreachable_since(since_us).collect();
+        match skips_token && !unreachable.is_empty() {
+            true => token.in_regions(|it| !unreachable.contains(&it)),
+            false => token.clone(),
+        }
+    }
+
     fn check_dependencies(&mut self, entries: &[Arc<LoggedEntry>]) {
         let (facts, request) = (self.facts, self.request);
         let tokens = facts.tokens_of(request);
         let matches = |deps: &Context, token: &Context| {
-            covers(deps, token) && (request.level == Level::Strong || covers(token, deps))
+            covers(deps, &self.shared_part(token))
+                && (request.level == Level::Strong || covers(token, deps))
         };
         let deps: Vec<&Context> = entries.iter().map(|it| &it.entry.deps).collect();
         let holds = (tokens.iter()).any(|token| deps.iter().any(|it| matches(it, token)));
@@ -67,6 +101,10 @@ impl Comparison<'_> {
             request.ttl.or(default).map_or(0, after),
             state.expires_at().ms(),
         );
+        let is_extended = own > 0
+            && expiry > own + CLOCK_JUMP_MS
+            && self.facts.had_pending_jump(self.first_arrived_us());
+        let own = if is_extended { expiry } else { own };
         if !request.keeps_ttl {
             return self.require(Count::OwnExpiry, expiry == own, || {
                 format!("{state:?} does not expire at {own} ms")

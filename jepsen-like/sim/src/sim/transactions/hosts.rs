@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::FORMAT_5;
+use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::session::Context;
@@ -140,6 +140,7 @@ impl Transactions {
             world.now_us >= self.settings.format_5_from_us
                 && world.format_of(host.node) >= FORMAT_5,
         );
+        call.has_format_6 = call.has_format_5 && world.format_of(host.node) >= FORMAT_6;
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());

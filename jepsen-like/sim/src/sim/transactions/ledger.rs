@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::key::{KeyspaceId, RegionId, Row};
 use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
@@ -24,7 +24,6 @@ use hansa_consistency::version::{Ballot, STAMP_BYTES};
 
 pub(super) use self::attempt::Member;
 use self::attempt::{Attempt, Execution, PreparedRow};
-use crate::sim::replies::covers;
 
 /// All attempts of a run.
 #[derive(Debug, Default)]
@@ -38,6 +37,8 @@ pub(in crate::sim) struct Ledger {
     commits: BTreeMap<usize, usize>,
     /// The committed members, each with its attempt and the value of `clock` at its commit.
     serial_order: Vec<(Member, TransactionId, Hlc)>,
+    /// For each region in which a node was unreachable, the number of attempts that had started when that was last the case.
+    unreachable: BTreeMap<RegionId, usize>,
     /// The highest timestamp of a log entry.
     pub(super) clock: Hlc,
     pub(super) violations: Vec<String>,
@@ -55,8 +56,10 @@ pub(super) struct Commit<'a> {
 impl Ledger {
     /// Records a prepare that a coordinator is about to send.
     pub(super) fn sent(&mut self, members: &[Member], row: &Row, prepare: &Prepare) {
+        let earlier = self.attempts.len();
         let attempt = self.attempts.entry(prepare.owner.tag.id).or_default();
         if attempt.members.is_empty() {
+            attempt.earlier_attempts = earlier;
             attempt.members = members.to_vec();
         }
         attempt
@@ -149,12 +152,24 @@ impl Ledger {
         }
     }
 
-    /// Checks T12.
+    /// Records that a node cannot reach some nodes of these regions.
+    pub(in crate::sim) fn note_unreachable(&mut self, regions: impl Iterator<Item = RegionId>) {
+        let started = self.attempts.len();
+        self.unreachable.extend(regions.map(|it| (it, started)));
+    }
+
+    /// Checks T12. An attempt may withhold the regions in which a node was unreachable. W1 and K1 check which requests may do so.
     fn check_dependencies(&mut self, tag: TransactionTag, row: &Row, etag: &Bytes, deps: &Context) {
         let writer = self.writers.get(&(row.clone(), etag.clone()));
         let attempt = writer.and_then(|it| self.attempts.get(&it.0));
         let member = attempt.and_then(|it| it.members.iter().find(|it| it.id == tag.id));
-        if let Some(member) = member.filter(|it| !row.is_internal() && !covers(deps, &it.token)) {
+        let earlier = attempt.map_or(0, |it| it.earlier_attempts);
+        let was_reachable =
+            |it: RegionId| self.unreachable.get(&it).is_none_or(|it| *it <= earlier);
+        let is_stored = |token: &Context| {
+            deps.covers(&token.in_regions(was_reachable)) && deps.newest() >= token.newest()
+        };
+        if let Some(member) = member.filter(|it| !row.is_internal() && !is_stored(&it.token)) {
             self.violations.push(format!(
                 "T12: {row:?} was published with the dependencies {deps:?} for {member:?}"
             ));

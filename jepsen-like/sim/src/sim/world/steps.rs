@@ -72,6 +72,8 @@ impl World {
             .after_step(node, &logged, &self.invariants, &self.topology, now);
         self.late.logged(now * 1000, &logged);
         self.replies.after_step(&self.nodes, id, &logged, now);
+        let unreachable = self.replies.unreachable_regions(now);
+        self.invariants.transactions.note_unreachable(unreachable);
         self.note_regional_entries(logged.into_iter().chain(conflicts));
         self.check_time(id, kind);
         if let Some(work) = work {

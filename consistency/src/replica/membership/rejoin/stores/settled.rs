@@ -1,4 +1,4 @@
-//! Decides when `stable` change streams can continue without an evicted node.
+//! Decides when sessions and `stable` change streams can continue without an evicted node.
 //!
 //! A `stable` stream delivers writes only up to the *stable timestamp*, the time up to which every replica has all writes. An operator can
 //! *evict* a region that is down. An evicted node sends nothing, so it would hold that time back, and the other replicas may have received
@@ -104,14 +104,25 @@ impl Replica {
 
     /// The nodes that were settled everywhere at some time in this rebalancing stage, and have not replaced their stores since.
     pub(crate) fn remembered_settled(&self) -> BTreeSet<NodeId> {
+        let nodes = self.membership.evicted.settled.stores.keys().copied();
+        nodes.filter(|it| self.is_remembered_settled(*it)).collect()
+    }
+
+    fn is_remembered_settled(&self, node: NodeId) -> bool {
         let known = &self.membership.evicted.settled;
-        if known.stage != self.moves().since || self.is_outdated(self.me.node) {
-            return BTreeSet::new();
-        }
-        let stores = known.stores.iter();
-        let current = stores.filter(|(node, at)| self.renewed(**node) == **at);
-        let nodes = current.map(|it| *it.0);
-        nodes.filter(|it| self.is_evicted(*it)).collect()
+        known
+            .stores
+            .get(&node)
+            .is_some_and(|at| self.renewed(node) == *at)
+            && known.stage == self.moves().since
+            && !self.is_outdated(self.me.node)
+            && self.is_evicted(node)
+    }
+
+    /// Whether waiting cannot bring this replica any more of a node's entries up to the time `seen`, because the node was evicted.
+    pub(crate) fn is_written_off(&self, node: NodeId, seen: Hlc) -> bool {
+        let before_return = self.membership.evicted.settled_until.get(&node);
+        self.is_remembered_settled(node) || before_return.is_some_and(|it| seen <= *it)
     }
 
     /// Stores the nodes that have become settled everywhere.
@@ -130,11 +141,20 @@ impl Replica {
         };
         turn.store(Family::Meta, layout::SETTLED.into(), &settled);
         self.membership.evicted.settled = settled;
+        self.wake_all_sessions(turn);
     }
 
     /// Forgets that a node was settled, because it has another store. If its old store returns later, the entries of the store in between
     /// are not settled.
     pub(super) fn forget_settled(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+        if let Some(eviction) = self.eviction_of(node)
+            && self.is_remembered_settled(node)
+        {
+            self.membership
+                .evicted
+                .settled_until
+                .insert(node, eviction.at);
+        }
         let settled = &mut self.membership.evicted.settled;
         if settled.stores.remove(&node).is_some() {
             turn.store(Family::Meta, layout::SETTLED.into(), &*settled);

@@ -26,6 +26,8 @@ pub(super) type Execution = Vec<Bytes>;
 
 #[derive(Debug, Default)]
 pub(super) struct Attempt {
+    /// The number of attempts that had started before this attempt.
+    pub(super) earlier_attempts: usize,
     /// In their serial order.
     pub(super) members: Vec<Member>,
     /// Includes the records. The deciding record is here even if its prepare was never sent.
