@@ -1,12 +1,13 @@
 //! A workload that uses every feature on every shard, from two regions, and checks that the stored rows agree with each reply.
 //!
 //! A *probe* works in rounds. In a round, it repeats one task for each shard until that task succeeds, as an application would. So one
-//! unavailable shard stops the probe, although most requests could succeed. Every write has its own key.
+//! unavailable shard stops the probe, although most requests could succeed. Every recorded write has its own key.
 //!
 //! | Module | Probes |
 //! | --- | --- |
 //! | [`requests`] | Requests of the SDK and of the HTTP API |
 //! | [`readers`] | Streams, consumers, a sink and a continuous backup |
+//! | [`shared_rows`] | Users in all regions who share rows and fail over |
 //! | [`tables`] | The DynamoDB endpoint |
 //! | [`site`] | An edge site |
 
@@ -36,10 +37,12 @@ use crate::features::{STRONG_ONLY, keyspace_text};
 
 mod readers;
 mod requests;
+mod shared_rows;
 mod site;
 mod tables;
 
 use readers::{Readers, Sink};
+use shared_rows::SharedRows;
 use site::Shop;
 use tables::Tables;
 
@@ -66,6 +69,7 @@ const PLANS: &str = "plans";
 const NAMES: &str = "names";
 const STOCK: &str = "stock";
 const LOCKS: &str = "locks";
+const COMMON: &str = "common";
 
 /// The keyspaces whose writes are recorded, with their types and further settings.
 const RECORDED: [(&str, &str, &str); 12] = [
@@ -93,6 +97,7 @@ pub(super) fn keyspaces() -> String {
         (site::DOWNLOADS, "register", ""),
         (Stage::NEIGHBOR_KEYSPACE, "register", STRONG_ONLY),
         (LOCKS, "register", STRONG_ONLY),
+        (COMMON, "register", ""),
     ];
     let section = |(name, kind, more)| keyspace_text(name, kind, SHARDS, more);
     RECORDED.into_iter().chain(others).map(section).collect()
@@ -102,7 +107,7 @@ pub(super) fn keyspaces() -> String {
 async fn check_placement(stage: &Stage) -> Result<()> {
     for node in 0..stage.layout().nodes() {
         let admin = stage.admin(node).await?;
-        for keyspace in [REGISTERS, LEDGER, PLANS, LOCKS] {
+        for keyspace in [REGISTERS, LEDGER, PLANS, LOCKS, COMMON] {
             let reply = retry(async || Ok(admin.digest(keyspace, true).await?)).await?;
             ensure!(
                 reply.keyspaces.iter().any(|it| !it.shards.is_empty()),
@@ -123,9 +128,12 @@ struct Place {
     roaming: Client,
 }
 
-async fn connect_places(stage: &Stage) -> Result<Vec<Place>> {
+async fn connect_places(
+    stage: &Stage,
+    regions: impl IntoIterator<Item = usize>,
+) -> Result<Vec<Place>> {
     let (layout, mut places) = (stage.layout(), Vec::new());
-    for region in PLACES {
+    for region in regions {
         places.push(Place {
             region,
             local: stage.connect(region, layout.nodes_of(region)).await?,
@@ -180,6 +188,7 @@ pub(super) struct Probes {
     /// The address of each node's HTTP API, and the token for it.
     http: (Vec<SocketAddr>, String),
     readers: Vec<Readers>,
+    shared_rows: SharedRows,
     sink: Option<Sink>,
     tables: Tables,
     shop: Shop,
@@ -191,7 +200,7 @@ impl Probes {
         key: &AccessKey,
         selection: &Selection,
     ) -> Result<Probes> {
-        let (layout, places) = (stage.layout(), connect_places(stage).await?);
+        let (layout, places) = (stage.layout(), connect_places(stage, PLACES).await?);
         check_placement(stage).await?;
         let root = stage.target.clients().next().context("no node")?;
         let by_key = IndexSpec::new().match_field("/key", IndexType::String);
@@ -228,6 +237,7 @@ impl Probes {
             round_pause_ms: ROUND_PAUSE_MS * layout.nodes_per_region as u64,
             http: (addresses.collect(), stage.token.clone()),
             readers,
+            shared_rows: SharedRows::connect(stage).await?,
             sink,
             tables,
             shop,
@@ -410,14 +420,20 @@ impl Workload for Probes {
         let elsewhere = &self.places[1];
         tokio::join!(
             join_all(places),
+            isolate(self.probe_shared_rows(control)),
             isolate(self.probe_sink(control, elsewhere)),
             isolate(self.probe_site(control, elsewhere))
         );
         Ok(())
     }
 
+    async fn before(&self, stage: &Stage, step: &Step) -> Result<()> {
+        self.shared_rows.start_writers(stage, step).await
+    }
+
     async fn during(&self, stage: &Stage, step: &Step) -> Result<()> {
         record_losses(&mut lock(&self.record), stage, step, self.first_write.get());
+        self.shared_rows.fail_over().await;
         Ok(())
     }
 
@@ -442,7 +458,8 @@ impl Workload for Probes {
     }
 
     async fn resume(&mut self, stage: &Stage, key: &AccessKey) -> Result<()> {
-        self.places = connect_places(stage).await?;
+        self.places = connect_places(stage, PLACES).await?;
+        self.shared_rows = SharedRows::connect(stage).await?;
         self.http.1.clone_from(&stage.token);
         let readers = self.places.iter();
         let readers = try_join_all(readers.map(|it| Readers::start(stage, it, "rows"))).await?;

@@ -23,7 +23,11 @@ pub(crate) const FEATURES: [(Feature, &str, &str); 24] = [
         "ack-regions",
         "Writes with `--ack-regions 1`",
     ),
-    (Feature::Session, "session", "`session` requests"),
+    (
+        Feature::Session,
+        "session",
+        "`session` requests, also on shared rows",
+    ),
     (Feature::BoundedRead, "bounded", "`bounded` reads"),
     (Feature::Regional, "regional", "`regional` requests"),
     (Feature::Strong, "strong", "`strong` requests"),
