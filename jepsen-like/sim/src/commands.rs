@@ -70,6 +70,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Mixed), 10),
     (None, Some(Focus::Sequences), 10),
     (None, Some(Focus::Sites), 2),
+    (None, Some(Focus::Failover), 5),
 ];
 
 /// Every shape gets at least one run per this number of seeds.

@@ -244,10 +244,12 @@ pub(crate) fn run_with_upgrades(
 ) -> (Run, Reports) {
     let mut setup = setup_of(seed, shape, focus, adjust);
     // These runs test guarantees that need format 5 throughout.
-    let needs_format_5 = matches!(focus, Some(Focus::Outages | Focus::Sequences))
-        || setup
-            .transactions
-            .is_some_and(|it| it.loses_narrow_region());
+    let needs_format_5 = matches!(
+        focus,
+        Some(Focus::Outages | Focus::Sequences | Focus::Failover)
+    ) || setup
+        .transactions
+        .is_some_and(|it| it.loses_narrow_region());
     setup.upgrade = Upgrade::draw(seed, &setup.profile, needs_format_5);
     run_setup(seed, Rules::default(), focus, setup)
 }

@@ -63,6 +63,8 @@ pub enum Focus {
     Sequences,
     /// Edge sites upload and download during crashes, lost messages, withdrawn grants, copied directories and restores of the hub.
     Sites,
+    /// Users in all regions share rows and fail over from a lost region or node, while new sessions arrive.
+    Failover,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -197,6 +199,7 @@ impl Focus {
                     | Focus::UniqueCreation
                     | Focus::Sequences
                     | Focus::Sites
+                    | Focus::Failover
             )
     }
 
@@ -223,6 +226,7 @@ impl Focus {
             // Small sizes make some queries fail by design, which the progress check would report.
             Focus::Outages => return outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Sequences => sequences::setup(seed),
+            Focus::Failover => sequences::setup_of(Sequence::Failover, seed),
             // These runs have no cluster, and ignore the profile.
             Focus::Sites => profile(&[Shape::Busy]).into(),
             Focus::Transactions if seed % 11 == 5 && shape.is_none_or(|it| it == Shape::Busy) => {

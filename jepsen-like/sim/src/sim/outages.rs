@@ -8,7 +8,7 @@ pub(super) mod streams;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::replica::Retention;
-use hansa_consistency::topology::Topology;
+use hansa_consistency::topology::{Mixing, Topology};
 use hansa_jepsen_check::nemesis::Action;
 use hansa_jepsen_check::random::Random;
 
@@ -42,6 +42,8 @@ pub(super) struct Outage {
     sparse_regions: usize,
     /// Whether the last region is read-only for the last keyspace.
     has_read_only_region: bool,
+    /// Whether the last keyspace is `strong_only`.
+    has_strong_only_keyspace: bool,
     /// The start of the probes in microseconds, if the run has any.
     probes_from_us: Option<u64>,
     /// Whether the run must not lose data, except through its actions.
@@ -89,7 +91,13 @@ impl Outage {
         }
     }
 
-    /// Adds the further nodes of the sparse regions, and the role of a read-only region.
+    /// Makes the last keyspace `strong_only` from the start of the run.
+    pub(super) fn with_strong_only_keyspace(mut self) -> Outage {
+        self.has_strong_only_keyspace = true;
+        self
+    }
+
+    /// Adds the further nodes of the sparse regions, the role of a read-only region, and the `strong_only` setting.
     pub(super) fn add_nodes(&self, topology: &mut Topology) {
         let fresh = (topology.nodes().count() as u16..).map(NodeId);
         let sparse = topology.regions.values_mut().take(self.sparse_regions);
@@ -98,6 +106,11 @@ impl Outage {
             let keyspace = KeyspaceId(topology.keyspaces.len() as u16 - 1);
             let region = RegionId(SIZE as u8 - 1);
             topology.read_only.insert((keyspace, region));
+        }
+        if self.has_strong_only_keyspace
+            && let Some(keyspace) = topology.keyspaces.last_mut()
+        {
+            keyspace.mixing = Mixing::StrongOnly;
         }
     }
 

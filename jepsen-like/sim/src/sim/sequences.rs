@@ -1,7 +1,7 @@
 //! Runs that follow a fixed sequence of faults and requests, for rules that random faults almost never reach.
 //!
-//! Consecutive seeds cycle through the sequences. The seed also selects the nodes, the pauses, the clock skew and the message faults. A
-//! violation of the property `sequences` names one of these rules:
+//! Consecutive seeds cycle through the sequences, except for `failover.rs`, which has its own focus. The seed also selects the nodes, the
+//! pauses, the clock skew and the message faults. A violation of the property `sequences` names one of these rules:
 //!
 //! - D1: a session reads its own write at `session` and at `strong`, unless it receives `SESSION_LOST` after a data loss.
 //! - D2: after the faults, a change stream has delivered each acknowledged write, or has reported a loss that covers the write.
@@ -21,6 +21,7 @@ mod deaf_writer;
 mod driver;
 mod eviction;
 mod failed_replica;
+mod failover;
 mod full_disk;
 mod late_writer;
 mod lost_disk;
@@ -55,6 +56,7 @@ pub(super) enum Sequence {
     FullDisk,
     FailedReplica,
     LostDisk,
+    Failover,
 }
 
 /// Sets up the run of a seed. A sequence needs its own cluster, so no shape applies.
@@ -69,11 +71,17 @@ pub(super) fn setup(seed: u64) -> Setup {
         7 => Sequence::FailedReplica,
         _ => Sequence::LostDisk,
     };
+    setup_of(sequence, seed)
+}
+
+/// Like [`setup`], for a given sequence.
+pub(super) fn setup_of(sequence: Sequence, seed: u64) -> Setup {
     let mut profile = Profile::of(seed, Some(Shape::Busy));
     outages::adapt(&mut profile);
     (profile.replicas, profile.processes, profile.load_us) = (1, 0, STARTUP_US);
     (profile.retention.history, profile.whole_trace) = (WHOLE_HISTORY, false);
     profile.recipe = Workload::Register.recipe();
+    let mut outage = Outage::without_faults(usize::from(sequence == Sequence::LateWriter));
     match sequence {
         Sequence::Mixing | Sequence::Rollback | Sequence::LateWriter => {}
         Sequence::Eviction => {
@@ -87,9 +95,10 @@ pub(super) fn setup(seed: u64) -> Setup {
         Sequence::DeafWriter | Sequence::FailedReplica => {
             (profile.replicas, profile.weather) = (3, Weather::default());
         }
+        Sequence::Failover => outage = failover::adapt(&mut profile, seed),
     }
     Setup {
-        outage: Outage::without_faults(usize::from(sequence == Sequence::LateWriter)),
+        outage,
         sequence: Some(sequence),
         ..Setup::from(profile)
     }
@@ -116,6 +125,7 @@ impl Sequence {
             Sequence::FullDisk => full_disk::play(driver),
             Sequence::FailedReplica => failed_replica::play(driver),
             Sequence::LostDisk => lost_disk::play(driver),
+            Sequence::Failover => failover::play(driver, seed),
         }
     }
 }

@@ -179,6 +179,7 @@ impl Case {
                 _ => 0,
             },
             has_read_only_region: false,
+            has_strong_only_keyspace: false,
             limits_loss: moves || self.condition == Condition::LostDisk,
             excludes_readers: matches!(self.load, Load::Regional | Load::Indexes),
         }

@@ -40,13 +40,13 @@ pub(super) fn play(driver: &mut Driver<'_>) -> Checked {
     driver.isolate(&[writer]);
     let mut unrelated = Session::new(earlier.row);
     let increment = Command::Increment(driver.new_row(writer, COUNTERS)?, 1);
-    driver.write(writer, &mut unrelated, &increment, Level::Eventual)?;
+    driver.request(writer, &mut unrelated, &increment, Level::Eventual)?;
     driver.read(reader, &mut unrelated, Level::Strong)?;
 
     // A restored row.
     let mut restored = Session::new(driver.new_row(writer, REGISTERS)?);
     let merge = Command::Merge(restored.row.clone(), OTHER_CLUSTER, state);
-    driver.write(writer, &mut restored, &merge, Level::Eventual)?;
+    driver.request(writer, &mut restored, &merge, Level::Eventual)?;
     read_until_healed(driver, reader, &mut restored)?;
 
     // A write from after the change back. The read starts before any message can bring that change to the reader.

@@ -37,7 +37,7 @@ pub(super) fn play(driver: &mut Driver<'_>) -> Checked {
 
     // An eventual write does not wait for its token, and moves the token past the lost write.
     let put = Command::Put(driver.new_row(node, REGISTERS)?, "value".into());
-    driver.write(node, &mut continued, &put, Level::Eventual)?;
+    driver.request(node, &mut continued, &put, Level::Eventual)?;
     for session in [&mut replicated, &mut lost, &mut continued] {
         driver.try_read(node, session, Level::Session)?;
     }

@@ -68,8 +68,8 @@ impl Driver<'_> {
         Some(result)
     }
 
-    /// Repeats a write until it is acknowledged.
-    pub(super) fn write(
+    /// Repeats a request until it succeeds.
+    pub(super) fn request(
         &mut self,
         node: NodeId,
         session: &mut Session,
@@ -86,7 +86,7 @@ impl Driver<'_> {
     /// Starts a session with a put at level `session`.
     pub(super) fn put(&mut self, node: NodeId) -> Checked<Session> {
         let (mut session, command) = self.new_put(node)?;
-        self.write(node, &mut session, &command, Level::Session)?;
+        self.request(node, &mut session, &command, Level::Session)?;
         self.note_acknowledged(&session)?;
         Ok(session)
     }
