@@ -410,8 +410,8 @@ fn of_session(reason: &str, after: &str) -> Option<String> {
     Some(match reason {
         "SESSION_UNAVAILABLE" => {
             format!(
-                "retry{after}, or continue in the region that the session used before; if a node is down, start it, or repeat the \
-                 command without --session"
+                "retry{after}; if a region or node that the session used is down, retry when it is back, or repeat the command with \
+                 --level eventual or a new --session file, both of which can miss the session's last writes"
             )
         }
         "SESSION_LOST" => {
