@@ -10,7 +10,8 @@ import hansa
 
 # Each run has its own keys, so that you can run the program again.
 RUN = secrets.token_hex(4)
-PRICES = {"tea": 5, "teapot": 30}
+PRICES = {"cup": 8, "tea": 5, "teapot": 30}
+CART_NOTICE = "notice: your latest changes may be missing from this cart, but you can continue shopping"
 
 
 class Declined(Exception):
@@ -27,10 +28,44 @@ def register(client: hansa.Client, email: str, name: str) -> None:
         print(f"{email} is taken by {owner.decode() if owner else 'another customer'}")
 
 
+def add_to_cart(session: hansa.Session, customer: str, item: str) -> None:
+    """An add does not depend on earlier writes, so it need not wait for them. The session's token still covers it."""
+    try:
+        session.add("shop-carts", customer, item, level="eventual")
+    except hansa.CorruptError as error:
+        # A session gets this error once, at any level, if a region may have lost its writes.
+        if error.reason != "SESSION_LOST":
+            raise
+        print(CART_NOTICE)
+        session.add("shop-carts", customer, item, level="eventual")
+
+
+def read_cart(session: hansa.Session, customer: str) -> list[str] | None:
+    """Returns the cart with all of the customer's own changes, or None if some of them may be missing."""
+    try:
+        return [item.decode() for item in session.members("shop-carts", customer)]
+    except hansa.HansaError as error:
+        # The node reports SESSION_UNAVAILABLE just before the timeout. If that reply is late, the call times out.
+        if error.reason in ("SESSION_UNAVAILABLE", "DEADLINE_EXCEEDED", "SESSION_LOST"):
+            return None
+        raise
+
+
+def show_cart(session: hansa.Session, customer: str) -> None:
+    cart = read_cart(session, customer)
+    if cart is None:
+        print(CART_NOTICE)
+        # The session keeps its token, so a later read detects when the cart is complete again.
+        cart = [item.decode() for item in session.members("shop-carts", customer, level="eventual")]
+    print("cart:", ", ".join(cart) or "empty")
+
+
 def check_out(session: hansa.Session, customer: str, date: str) -> None:
     """Takes the stock, charges the account and writes the order, or does none of these."""
-    # The session reads the customer's own writes, whichever region serves the request.
-    cart = [item.decode() for item in session.members("shop-carts", customer)]
+    cart = read_cart(session, customer)
+    if cart is None:
+        # An incomplete cart could omit an item, or contain one that the customer has removed or already ordered.
+        raise Declined("we cannot confirm your cart right now, so please try again later")
     # The sort key orders a customer's rows by date. The random part keeps two orders of one day apart.
     order = f"{date}/{secrets.token_hex(8)}"
 
@@ -100,7 +135,7 @@ def main(client: hansa.Client) -> None:
             ("2026-07-15", ["tea"]),
         ):
             for item in items:
-                session.add("shop-carts", ada, item)
+                add_to_cart(session, ada, item)
             try:
                 check_out(session, ada, date)
                 print(mails.get(timeout=60))

@@ -7,6 +7,7 @@ import os
 import random
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import pytest
 from cluster import PATIENCE, eventually, program_environment
 
 ROOT = Path(__file__).parents[3]
+SHOP_README = "examples/shop/README.md"
 # A program that stops with one of these errors runs again, because a busy machine can cause them.
 TEMPORARY = re.compile(r"\.(Unreachable|Unavailable|Overloaded|Indeterminate)Error: ")
 
@@ -89,10 +91,14 @@ def demo(tmp_path_factory):
 def run(demo, tmp_path):
     """Returns a function that runs a program and returns its output."""
     environment = program_environment()
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    (programs / "hansa").symlink_to(Path(os.environ["HANSA_BINARY"]).resolve())
+    environment |= {"PATH": os.pathsep.join([str(programs), environment["PATH"]]), "HOME": str(tmp_path)}
 
     def run(program):
-        assert all(re.fullmatch(r"http://127\.0\.0\.1:710[123]", it) for it in re.findall(r"https?://[\w.:]+", program))
-        program = re.sub(r"(?<=127\.0\.0\.1:)710([123])", lambda it: str(demo + int(it[1])), program)
+        assert all(re.fullmatch(r"http://127\.0\.0\.1:710[0-3]", it) for it in re.findall(r"https?://[\w.:]+", program))
+        program = re.sub(r"(?<=127\.0\.0\.1:)710([0-3])", lambda it: str(demo + int(it[1])), program)
         for _ in range(3):
             done = subprocess.run(
                 [sys.executable, "-c", program],
@@ -131,13 +137,22 @@ def test_transaction_examples_run(run):
     assert timedelta(minutes=5) < remaining < timedelta(minutes=11)
 
 
-def test_shop_prints_what_its_readme_shows(demo, run, tmp_path):
-    readme = "examples/shop/README.md"
-    for command in blocks(readme, "sh")[0].splitlines():
+@pytest.fixture(scope="module")
+def shop_keyspaces(demo, tmp_path_factory):
+    home = tmp_path_factory.mktemp("home")
+    for command in blocks(SHOP_README, "sh")[0].splitlines():
         if command.startswith("hansa "):
             arguments = [*shlex.split(command)[1:], "--endpoint", f"http://127.0.0.1:{demo + 1}", "--timeout", "60s"]
-            subprocess.run([os.environ["HANSA_BINARY"], *arguments], env={"HOME": str(tmp_path)}, check=True)
-    assert run((ROOT / "examples/shop/shop.py").read_text()) == blocks(readme, "text")[0]
+            subprocess.run([os.environ["HANSA_BINARY"], *arguments], env={"HOME": str(home)}, check=True)
+
+
+def test_shop_prints_what_its_readme_shows(shop_keyspaces, run):
+    assert run((ROOT / "examples/shop/shop.py").read_text()) == blocks(SHOP_README, "text")[0]
+
+
+def test_shop_keeps_a_cart_while_a_region_is_lost(shop_keyspaces, run, tmp_path):
+    shutil.copy(ROOT / "examples/shop/shop.py", tmp_path)
+    assert run((ROOT / "examples/shop/lost_region.py").read_text()) == blocks(SHOP_README, "text")[1]
 
 
 def test_process_exits_with_an_open_client(run):
