@@ -12,11 +12,10 @@ use crate::limits::{
     TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
 };
 use crate::register::Alteration;
+use crate::replica::replies::strong_level_name;
 use crate::request::{Level, usage, usage_of_field};
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
 use crate::unstable::{Command, Reason, Refusal, Request};
-
-const BUNDLE_LEVEL: &str = "writes to a bundle require level strong, because all registers of a bundle are updated together by consensus";
 
 pub(crate) const KEEPS_TTL_WITHOUT_VALUE: &str =
     "`keep_ttl` applies only to requests that write a value; omit it";
@@ -68,7 +67,8 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
             "a staleness bound applies only to reads at level eventual",
         );
     }
-    check_level(keyspace, command, request.level)?;
+    let strong = strong_level_name(topology, command.shard().keyspace);
+    check_level(keyspace, command, request.level, strong)?;
     match command {
         Command::Alter(_, alteration) => check_alteration(alteration)?,
         _ if holds == Some(ValueType::Multi) => check_sibling(command)?,
@@ -77,8 +77,19 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
     check_bounds(request)
 }
 
-fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(), Refusal> {
+/// `strong` is the keyspace's name for `Level::Strong`.
+fn check_level(
+    keyspace: &Keyspace,
+    command: &Command,
+    level: Level,
+    strong: &str,
+) -> Result<(), Refusal> {
     let refuse = |reason, message: &str| Err(Refusal::not_applied(reason, message));
+    let bundle_message = || {
+        format!(
+            "writes to a bundle require level {strong}, because all registers of a bundle are updated together by consensus"
+        )
+    };
     match (command, level) {
         // A restore is allowed even in a `strong_only` keyspace, which rejects other eventual writes. The client then runs a strong
         // operation on each restored row, which makes the row part of the chosen value.
@@ -93,19 +104,19 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
         ),
         (Command::CompareAndSet(..), Level::Eventual | Level::Session) => refuse(
             Reason::LevelNotSupported,
-            "compare-and-set requires level strong",
+            &format!("compare-and-set requires level {strong}"),
         ),
         (Command::Intent(..), Level::Eventual | Level::Session) if !command.is_read() => refuse(
             Reason::LevelNotSupported,
-            "transactions require level strong",
+            &format!("transactions require level {strong}"),
         ),
         (Command::Alter(..), Level::Eventual | Level::Session) => {
-            refuse(Reason::LevelNotSupported, BUNDLE_LEVEL)
+            refuse(Reason::LevelNotSupported, &bundle_message())
         }
         (Command::Delete(row), Level::Eventual | Level::Session)
             if keyspace.holds(row) == Some(ValueType::Bundle) =>
         {
-            refuse(Reason::LevelNotSupported, BUNDLE_LEVEL)
+            refuse(Reason::LevelNotSupported, &bundle_message())
         }
         (Command::Increment(..), Level::Strong) if keyspace.value_type == ValueType::Quota => {
             refuse(
@@ -119,7 +130,7 @@ fn check_level(keyspace: &Keyspace, command: &Command, level: Level) -> Result<(
         {
             refuse(
                 Reason::StrongOnly,
-                "the keyspace is strong_only and accepts writes only at level strong",
+                &format!("the keyspace is strong_only and accepts writes only at level {strong}"),
             )
         }
         _ => Ok(()),

@@ -3,15 +3,25 @@
 use bytes::Bytes;
 
 use crate::clock::{ClockAhead, Hlc};
+use crate::key::KeyspaceId;
 use crate::limits::BUNDLE_BYTES_MAX;
 use crate::request::Found;
 use crate::session::Context;
+use crate::topology::Topology;
 use crate::unstable::{Answer, Reason, Refusal, Reply};
 use crate::value::{Overflow, State, Unwritable};
 
 /// The error message for a retry whose level differs from that of the first attempt.
 pub(crate) const OTHER_LEVEL: &str =
     "a retry must use the same consistency level as the first attempt";
+
+/// The name by which the clients of a keyspace know `Level::Strong`.
+pub(crate) fn strong_level_name(topology: &Topology, keyspace: KeyspaceId) -> &'static str {
+    match topology.is_regional(keyspace) {
+        true => "regional",
+        false => "strong",
+    }
+}
 
 /// The answer to a read of a row in this state, with expiry evaluated at the time `at`.
 pub(crate) fn answer_at(state: Option<&State>, at: Hlc) -> Result<Answer, Refusal> {

@@ -11,7 +11,7 @@ use crate::unstable::{Command, Reason, Refusal, Request};
 
 use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};
-use crate::replica::replies::from_the_future;
+use crate::replica::replies::{from_the_future, strong_level_name};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 
@@ -170,11 +170,12 @@ impl Replica {
         let is_strong_scan =
             request.level == Level::Strong && matches!(request.command, Command::Scan(_));
         if is_strong_scan && !self.writes_format_4() {
-            return Err(Refusal::not_applied(
-                Reason::LevelNotSupported,
-                "scans at level strong require stored format 4; read at level eventual or session, or upgrade and start every \
-                 node of this cluster, and remove the setting `format_max`",
-            ));
+            let strong = strong_level_name(&self.topology, request.command.shard().keyspace);
+            let message = format!(
+                "scans at level {strong} require stored format 4; read at level eventual or session, or upgrade and start every \
+                 node of this cluster, and remove the setting `format_max`"
+            );
+            return Err(Refusal::not_applied(Reason::LevelNotSupported, message));
         }
         self.admit_in_shard(request, request.command.shard())?;
         self.check_plan(request)

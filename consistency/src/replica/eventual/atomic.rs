@@ -21,6 +21,7 @@ use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::admission;
+use crate::replica::replies::strong_level_name;
 use crate::replica::step::Turn;
 
 /// Validates each change separately, and then the atomic write as a whole.
@@ -32,9 +33,12 @@ pub(crate) fn check(
 ) -> Result<(), Refusal> {
     let refuse = |reason, message: String| Err(Refusal::not_applied(reason, message));
     if request.level == Level::Strong {
-        let message = "atomic writes to several rows do not support level strong in this keyspace; nothing was applied; \
-            use a transaction for registers, write at level eventual or session, or use a bundle keyspace";
-        return refuse(Reason::LevelNotSupported, message.into());
+        let strong = strong_level_name(topology, key.shard().keyspace);
+        let message = format!(
+            "atomic writes to several rows do not support level {strong} in this keyspace; nothing was applied; \
+            use a transaction for registers, write at level eventual or session, or use a bundle keyspace"
+        );
+        return refuse(Reason::LevelNotSupported, message);
     }
     let count = changes.len();
     if !(1..=ATOMIC_CHANGES_MAX).contains(&count) {

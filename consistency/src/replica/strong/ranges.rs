@@ -35,6 +35,7 @@ use crate::replica::dead_runs::RunKind;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::pending::{FinishedPart, JobId};
+use crate::replica::replies::strong_level_name;
 use crate::replica::step::Turn;
 use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
@@ -250,8 +251,10 @@ impl Replica {
             .values()
             .find_map(|it| it.obstacle)
             .filter(|_| !has_quorums(&may_vote))
+            && let Some(job) = self.jobs.get(&id)
         {
-            self.finish(turn, id, Err(obstructed(obstacle)));
+            let strong = strong_level_name(&self.topology, job.request.command.shard().keyspace);
+            self.finish(turn, id, Err(obstructed(obstacle, strong)));
         }
     }
 
@@ -536,23 +539,28 @@ impl Page {
     }
 }
 
-fn obstructed(obstacle: RangeObstacle) -> Refusal {
+/// `strong` is the keyspace's name for `Level::Strong`.
+fn obstructed(obstacle: RangeObstacle, strong: &str) -> Refusal {
     let (reason, message) = match obstacle {
         RangeObstacle::IndexBuilding => (
             Reason::IndexBuilding,
-            "level strong needs the index in a majority of regions, and it is not complete there yet; retry later, or read at level session",
+            format!(
+                "level {strong} needs the index in a majority of regions, and it is not complete there yet; retry later, or read at level session"
+            ),
         ),
         RangeObstacle::Restarted => (
             Reason::Overloaded,
-            "a replica has restarted, and is still searching for unfinished writes; retry later, narrow the range, or read at level session",
+            "a replica has restarted, and is still searching for unfinished writes; retry later, narrow the range, or read at level session".to_owned(),
         ),
         RangeObstacle::Damaged => (
             Reason::Damaged,
-            "a row is damaged on a replica that level strong needs; retry later, or read at level session",
+            format!(
+                "a row is damaged on a replica that level {strong} needs; retry later, or read at level session"
+            ),
         ),
         RangeObstacle::Busy => (
             Reason::Overloaded,
-            "too many writes that could change the result are in progress; retry later, narrow the range, or read at level session",
+            "too many writes that could change the result are in progress; retry later, narrow the range, or read at level session".to_owned(),
         ),
     };
     Refusal::not_applied(reason, message)

@@ -45,13 +45,12 @@ impl Replica {
 
     /// Corrects an error message that assumes a quorum of regions.
     pub(crate) fn explain_regional(&self, request: &Request, refusal: &mut Refusal) {
-        if !self.is_regional(request.command.shard()) {
-            return;
+        if refusal.reason == Reason::QuorumUnreachable
+            && request.level == Level::Strong
+            && self.is_regional(request.command.shard())
+        {
+            refusal.message = NO_QUORUM.into();
         }
-        refusal.message = match refusal.reason {
-            Reason::QuorumUnreachable if request.level == Level::Strong => NO_QUORUM.into(),
-            _ => refusal.message.replace("level strong", "level regional"),
-        };
     }
 
     /// Whether a node's votes on a shard belong to the registers of another region.
