@@ -39,9 +39,6 @@ pub const DOMAIN: &str = "hansa";
 /// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
 
-/// The start of the message of [`Failure::history_arriving`], by which other nodes recognize that error.
-const HISTORY_ARRIVING: &str = "a replica is still copying the change history";
-
 /// Information that only some failures have.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Details {
@@ -55,6 +52,8 @@ struct Details {
     failed_items: Vec<v1::FailedItem>,
     /// For a cursor from before a restore: the Unix time in milliseconds to which the keyspace was restored.
     restored_to_ms: Option<u64>,
+    /// For a cursor that is too old: the Unix time in milliseconds at which the change history begins.
+    history_start_ms: Option<u64>,
     /// Distinguishes failures that have the same reason. Only the status of a call carries it.
     cause: Option<&'static str>,
 }
@@ -83,6 +82,8 @@ fn fit_failed_items(mut items: Vec<v1::FailedItem>, bytes_max: usize) -> v1::Fai
 pub struct Failure {
     code: Code,
     kind: FailureKind,
+    /// The core's reason, if it is a cause that clients see under [another name](Reason::released).
+    internal_cause: Option<Reason>,
     /// The machine-readable reason, such as `OVERLOADED`. It does not change between versions.
     pub reason: &'static str,
     /// Whether anything was applied.
@@ -106,6 +107,7 @@ impl Failure {
         Failure {
             code,
             kind,
+            internal_cause: None,
             reason: kind.name(),
             applied: Applied::No,
             message: message.into(),
@@ -246,22 +248,31 @@ impl Failure {
              not affect streams that use `ends`",
             ago.as_secs()
         );
-        Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
+        Failure::before_history(message, Some(oldest_ms))
+    }
+
+    fn before_history(message: String, history_start_ms: Option<u64>) -> Failure {
+        Failure {
+            details: Some(Arc::new(Details {
+                history_start_ms,
+                ..Details::default()
+            })),
+            ..Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, message)
+        }
     }
 
     /// The cursor is older than the part of the change history that has been copied so far, for rebalancing or after a data loss.
     pub(crate) fn history_arriving() -> Failure {
-        let message = format!(
-            "{HISTORY_ARRIVING} for this start position; retry later with the same position. \
-             The copy needs the other replicas, so check them with `hansa check`. During \
-             rebalancing, `hansa topology status` shows the progress"
-        );
-        Failure::rejected(Reason::TooStale, message)
+        let message = "a replica is still copying the change history for this start position; \
+                       retry later with the same position. The copy needs the other replicas, so \
+                       check them with `hansa check`. During rebalancing, `hansa topology status` \
+                       shows the progress";
+        Failure::rejected(Reason::HistoryArriving, message)
     }
 
     /// Whether this is the error of [`Failure::history_arriving`], from this node or from another node.
     pub(crate) fn is_history_arriving(&self) -> bool {
-        self.has_reason(Reason::TooStale) && self.message.contains(HISTORY_ARRIVING)
+        self.internal_cause == Some(Reason::HistoryArriving)
     }
 
     /// The cursor belongs to the predecessor of a keyspace that was restored to the Unix time `to_ms`.
@@ -281,14 +292,10 @@ impl Failure {
         details.is_some_and(|it| it.restored_to_ms.is_some())
     }
 
-    /// For `CURSOR_TOO_OLD`, the Unix time in milliseconds at which the history begins. Other nodes report it only in their message.
+    /// For `CURSOR_TOO_OLD`, the Unix time in milliseconds at which the history begins.
     #[doc(hidden)]
     pub fn history_start_ms(&self) -> Option<u64> {
-        let (_, rest) = self
-            .message
-            .split_once("(Unix time ")
-            .filter(|_| self.is_cursor_too_old())?;
-        rest.split_once(' ')?.0.parse().ok()
+        self.details.as_ref()?.history_start_ms
     }
 
     /// The items that made a transaction fail.
@@ -303,20 +310,27 @@ impl Failure {
     }
 
     /// Converts the error of another node that was queried for changes. Most errors become `NOT_HERE`, so that a client does not
-    /// conclude, for example, that this node is stopping.
-    pub(crate) fn of_neighbour(error: v1::Error) -> Failure {
-        let same = [
-            Reason::Invalid,
-            Reason::TooStale,
-            Reason::QuorumUnreachable,
-            Reason::Damaged,
-        ];
-        match same.into_iter().find(|it| it.name() == error.reason) {
-            Some(reason) => Failure::rejected(reason, error.message),
-            None if error.reason == FailureKind::CursorTooOld.name() => {
-                Failure::new(Code::OutOfRange, FailureKind::CursorTooOld, error.message)
+    /// conclude, for example, that this node is stopping. `reason` is the error's decoded reason, if it is a reason of the core.
+    pub(crate) fn of_neighbour(
+        error: v1::Error,
+        reason: Option<Reason>,
+        history_start_ms: Option<u64>,
+    ) -> Failure {
+        match reason {
+            Some(Reason::Damaged | Reason::KeyspaceLost) => {
+                Failure::rejected(Reason::Damaged, error.message)
             }
-            None => {
+            Some(
+                reason @ (Reason::Invalid
+                | Reason::IssuedAhead
+                | Reason::TooStale
+                | Reason::HistoryArriving
+                | Reason::QuorumUnreachable),
+            ) => Failure::rejected(reason, error.message),
+            None if error.reason == FailureKind::CursorTooOld.name() => {
+                Failure::before_history(error.message, history_start_ms)
+            }
+            _ => {
                 let message = format!(
                     "another node that stores some of these shards returned an error: {}",
                     error.message
@@ -482,7 +496,7 @@ impl Failure {
         self.kind
     }
 
-    /// Whether the failure has this reason.
+    /// Whether clients see the failure under the name of this reason.
     #[doc(hidden)]
     pub fn has_reason(&self, reason: Reason) -> bool {
         self.kind == FailureKind::from(reason)
@@ -490,9 +504,7 @@ impl Failure {
 
     /// Whether the core has rejected a write only because the unique indexes of its keyspace have changed since it was planned.
     pub(crate) fn is_outdated_plan(&self) -> bool {
-        self.applied == Applied::No
-            && self.has_reason(Reason::NotHere)
-            && Refusal::not_applied(Reason::NotHere, self.message.as_str()).is_outdated_plan()
+        self.internal_cause == Some(Reason::OutdatedPlan) && self.applied == Applied::No
     }
 
     /// An internal error. A write may have been applied.
@@ -527,10 +539,12 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
+        let internal_cause = Some(refusal.reason).filter(|it| *it != it.released());
         let refusal = issued_ahead::as_temporary(refusal);
         let (code, retry_after) = code_and_delay(refusal.reason);
         let is_lost = refusal.reason == Reason::KeyspaceLost;
         let failure = Failure {
+            internal_cause,
             applied: refusal.applied,
             etag: refusal.etag[..].into(),
             session_token: SessionToken::encode(cluster, &refusal.context)[..].into(),
@@ -547,6 +561,14 @@ impl Failure {
     pub(crate) fn with_cause(mut self, cause: &'static str) -> Failure {
         Arc::make_mut(self.details.get_or_insert_default()).cause = Some(cause);
         self
+    }
+
+    /// Keeps later code from acting on the core's cause, for a failure that summarizes several failures.
+    pub(crate) fn without_internal_cause(self) -> Failure {
+        Failure {
+            internal_cause: None,
+            ..self
+        }
     }
 
     /// Sets the field that caused the failure.
@@ -723,7 +745,7 @@ fn code_and_delay(reason: Reason) -> (Code, Option<Duration>) {
     let after = |ms| Some(Duration::from_millis(ms));
     match reason {
         Reason::UnknownKeyspace => (Code::NotFound, None),
-        Reason::WrongType | Reason::LevelNotSupported | Reason::Invalid => {
+        Reason::WrongType | Reason::LevelNotSupported | Reason::Invalid | Reason::IssuedAhead => {
             (Code::InvalidArgument, None)
         }
         Reason::StrongOnly
@@ -736,9 +758,11 @@ fn code_and_delay(reason: Reason) -> (Code, Option<Duration>) {
         // Do not use ABORTED here. Locks and compare-and-set loops take that code as proof that the row has another value.
         Reason::Contended => (Code::Unavailable, after(100)),
         Reason::QuorumUnreachable | Reason::SharesUnreachable => (Code::Unavailable, after(500)),
-        Reason::SessionUnavailable | Reason::TooStale | Reason::NotHere => {
-            (Code::Unavailable, after(200))
-        }
+        Reason::SessionUnavailable
+        | Reason::TooStale
+        | Reason::HistoryArriving
+        | Reason::NotHere
+        | Reason::OutdatedPlan => (Code::Unavailable, after(200)),
         Reason::AwaitingReadmission | Reason::BacklogFull => (Code::Unavailable, after(5000)),
         Reason::StoreFailed | Reason::ShuttingDown | Reason::IndexBuilding => {
             (Code::Unavailable, after(1000))
@@ -818,14 +842,9 @@ mod tests {
 
     #[test]
     fn damage_at_a_neighbour_keeps_its_reason_but_a_shutdown_does_not() {
-        let forwarded = |reason: &str| {
-            Failure::of_neighbour(v1::Error {
-                reason: reason.to_owned(),
-                ..v1::Error::default()
-            })
-        };
-        assert!(forwarded(Reason::KeyspaceLost.name()).has_reason(Reason::Damaged));
-        assert!(forwarded("SHUTTING_DOWN").has_reason(Reason::NotHere));
+        let forwarded = |reason| Failure::of_neighbour(v1::Error::default(), Some(reason), None);
+        assert!(forwarded(Reason::KeyspaceLost).has_reason(Reason::Damaged));
+        assert!(forwarded(Reason::ShuttingDown).has_reason(Reason::NotHere));
     }
 
     #[test]

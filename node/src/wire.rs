@@ -15,6 +15,7 @@
 //! - `wire/envelope.rs`: the entry point for all messages of the core.
 //! - `wire/packed.rs`: the small messages of log replication, which share frames.
 //! - `wire/forward.rs`: forwarded client requests and their outcomes.
+//! - `wire/causes.rs`: the causes of errors, and the sentences by which older releases recognize them.
 //! - `wire/heartbeat.rs`: heartbeats.
 //! - `wire/snapshot.rs`: shard transfers.
 //! - `wire/handover.rs`: recovery of the consensus votes that a node has lost.
@@ -22,6 +23,7 @@
 //!
 //! A conversion of a peer message must not lose any field. `wire/tests/every_field.rs` checks this.
 
+mod causes;
 mod changes;
 mod envelope;
 mod forward;
@@ -48,6 +50,7 @@ use hansa_consistency::unstable::{Command, Request};
 use hansa_consistency::value::Seen;
 use hansa_proto::v1;
 
+pub(crate) use self::causes::{decode_changes_error, encode_changes_error};
 pub(crate) use self::changes::{ServedPage, kind_to_wire};
 pub(crate) use self::envelope::{decode_envelope, encode_envelope};
 pub(crate) use self::packed::{Packable, unpack};

@@ -68,7 +68,7 @@ pub(crate) fn context_of(result: &mut Result<Reply, Refusal>) -> &mut Context {
 /// The error for a request ID whose issue time is in the future.
 pub(crate) fn from_the_future(ahead: &ClockAhead) -> Refusal {
     Refusal::not_applied(
-        Reason::Invalid,
+        Reason::IssuedAhead,
         format!(
             "the request id's `issued` field contains {ahead}; set it to the server clock from a recent reply"
         ),

@@ -94,7 +94,7 @@ impl TransactionRecord {
     pub(super) fn decode(&self, value: &Bytes) -> Option<(TransactionId, Vec<(usize, Reason)>)> {
         let value = RecordValue::from_record(value).ok()?;
         let target = |(rank, name): &(u64, Bytes)| {
-            let reason = Reason::decode(str::from_utf8(name).ok()?, "")?;
+            let reason = Reason::from_name(str::from_utf8(name).ok()?)?;
             Some((*self.sorted.get(*rank as usize)?, reason))
         };
         let mut failed: Vec<_> = value.failed.iter().map(target).collect::<Option<_>>()?;

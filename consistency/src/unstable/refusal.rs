@@ -5,15 +5,15 @@ use bytes::Bytes;
 use crate::request::Applied;
 use crate::session::Context;
 
-/// The message of the error for a write that was planned under an older catalog. It is part of the peer protocol, and must not change.
-const OUTDATED_PLAN: &str = "a unique index of the keyspace was created or dropped while this write was in progress, so nothing was \
-    applied; retry";
-
-/// The message of the error for a shard whose only voter lost its data. It is part of the peer protocol, and must not change.
+/// The message of the error for a shard whose only voter lost its data. It must not change, because the released `Refusal` has
+/// no other way to express that cause.
 pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
     replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
 
 /// The reason for an error. The names are stable, because clients branch on them.
+///
+/// Some variants are *causes*: special cases of a released reason that a node handles differently, but that clients see as that reason.
+/// [`Reason::released`] maps them. Code that must recognize an error needs a cause, because a message can change in any release.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Reason {
     /// The keyspace is not in the topology.
@@ -67,14 +67,20 @@ pub enum Reason {
     ClockOutOfBounds,
     /// The row's stored record is damaged here.
     Damaged,
-    /// The only voting replica of the shard lost its data. Clients see this reason under the name of `Damaged`.
-    KeyspaceLost,
     /// This node has no replica of the key, and cannot reach one.
     NotHere,
     /// This node's disk is full or failed.
     StoreFailed,
     /// This node is stopping.
     ShuttingDown,
+    /// A cause of `Damaged`: the only voting replica of the shard lost its data.
+    KeyspaceLost,
+    /// A cause of `Invalid`: the clock value in the request ID is too far ahead of the replica's clock.
+    IssuedAhead,
+    /// A cause of `NotHere`: the write was planned under an older catalog of unique indexes.
+    OutdatedPlan,
+    /// A cause of `TooStale`: the replica is still copying the requested part of the change history.
+    HistoryArriving,
 }
 
 impl Reason {
@@ -125,10 +131,25 @@ impl Reason {
         )
     }
 
-    /// Returns the reason for an error that another node reported with this name and message. In the peer protocol of stored format 3, only
-    /// the message distinguishes a lost keyspace from other damage.
-    pub fn decode(name: &str, message: &str) -> Option<Reason> {
-        match Reason::ALL.into_iter().find(|it| it.name() == name)? {
+    /// The reason that clients see. Only a cause differs from its released reason.
+    pub fn released(self) -> Reason {
+        match self {
+            Reason::KeyspaceLost => Reason::Damaged,
+            Reason::IssuedAhead => Reason::Invalid,
+            Reason::OutdatedPlan => Reason::NotHere,
+            Reason::HistoryArriving => Reason::TooStale,
+            other => other,
+        }
+    }
+
+    /// Returns the released reason with this name.
+    pub fn from_name(name: &str) -> Option<Reason> {
+        Reason::ALL.into_iter().find(|it| it.name() == name)
+    }
+
+    /// Returns the reason of a released `Refusal`, which marks a lost keyspace with the released constant [`KEYSPACE_LOST`].
+    pub(crate) fn decode(name: &str, message: &str) -> Option<Reason> {
+        match Reason::from_name(name)? {
             Reason::Damaged if message == KEYSPACE_LOST => Some(Reason::KeyspaceLost),
             reason => Some(reason),
         }
@@ -141,7 +162,7 @@ impl Reason {
             Reason::WrongType => "WRONG_TYPE",
             Reason::LevelNotSupported => "LEVEL_NOT_SUPPORTED",
             Reason::StrongOnly => "STRONG_ONLY",
-            Reason::Invalid => "INVALID",
+            Reason::Invalid | Reason::IssuedAhead => "INVALID",
             Reason::Overflow => "OVERFLOW",
             Reason::BelowZero => "BELOW_ZERO",
             Reason::SharesUnreachable => "SHARES_UNREACHABLE",
@@ -153,7 +174,7 @@ impl Reason {
             Reason::IndexBuilding => "INDEX_BUILDING",
             Reason::QuorumUnreachable => "QUORUM_UNREACHABLE",
             Reason::SessionUnavailable => "SESSION_UNAVAILABLE",
-            Reason::TooStale => "TOO_STALE",
+            Reason::TooStale | Reason::HistoryArriving => "TOO_STALE",
             Reason::SessionLost => "SESSION_LOST",
             Reason::DeadlineExceeded => "DEADLINE_EXCEEDED",
             Reason::UnknownOutcome => "UNKNOWN_OUTCOME",
@@ -162,7 +183,7 @@ impl Reason {
             Reason::AwaitingReadmission => "AWAITING_READMISSION",
             Reason::ClockOutOfBounds => "CLOCK_OUT_OF_BOUNDS",
             Reason::Damaged | Reason::KeyspaceLost => "DAMAGED",
-            Reason::NotHere => "NOT_HERE",
+            Reason::NotHere | Reason::OutdatedPlan => "NOT_HERE",
             Reason::StoreFailed => "STORE_FAILED",
             Reason::ShuttingDown => "SHUTTING_DOWN",
         }
@@ -187,13 +208,15 @@ pub struct Refusal {
 
 impl Refusal {
     pub(crate) fn outdated_plan() -> Refusal {
-        Refusal::not_applied(Reason::NotHere, OUTDATED_PLAN)
+        let message = "a unique index of the keyspace was created or dropped while this write was in progress, so nothing was \
+            applied; retry";
+        Refusal::not_applied(Reason::OutdatedPlan, message)
     }
 
     /// Whether a write was not applied only because of its [`Request::catalog`](crate::unstable::Request::catalog). The caller should plan it
     /// again under the newest catalog.
     pub fn is_outdated_plan(&self) -> bool {
-        self.reason == Reason::NotHere && self.message == OUTDATED_PLAN
+        self.reason == Reason::OutdatedPlan && self.applied == Applied::No
     }
 
     /// Creates an error for a request that did not take effect.

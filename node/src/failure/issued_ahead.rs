@@ -11,18 +11,15 @@ use hansa_consistency::unstable::{Reason, Refusal};
 
 use super::Failure;
 
-/// The start of the core's message.
-const ISSUED_AHEAD: &str = "the request id's `issued` field contains";
-
 const CLOCKS_APART: &str = "a replica's clock is behind the timestamp of this request; retry, and run `hansa check` if the error persists";
 
 /// An SDK compares its ID with the clock value in the error, which is read later. This margin keeps the ID too far ahead until then, in
 /// milliseconds.
 const REPLY_MARGIN_MS: u64 = 100;
 
-/// Makes the core's error for such a clock value temporary. Returns other errors unchanged.
+/// Makes the core's error for such a clock value temporary, unless a transaction may have committed. Returns other errors unchanged.
 pub(super) fn as_temporary(refusal: Refusal) -> Refusal {
-    if refusal.reason != Reason::Invalid || !refusal.message.starts_with(ISSUED_AHEAD) {
+    if refusal.reason != Reason::IssuedAhead || refusal.applied != Applied::No {
         return refusal;
     }
     Refusal {
@@ -36,15 +33,16 @@ impl Failure {
     /// Makes that error `INVALID` again if the client's value `issued` is far ahead of `clock`, which is the clock of this node.
     pub(crate) fn blame_client_if_ahead(self, issued: Hlc, clock: Hlc) -> Failure {
         let ahead_ms = issued.ms().saturating_sub(clock.ms());
-        if self.message != CLOCKS_APART
+        if self.internal_cause != Some(Reason::IssuedAhead)
             || self.applied != Applied::No
             || ahead_ms <= CLOCK_AHEAD_MAX_MS + REPLY_MARGIN_MS
         {
             return self;
         }
         let ahead = ClockAhead { ahead_ms };
-        let message =
-            format!("{ISSUED_AHEAD} {ahead}; set it to the server clock from a recent reply");
+        let message = format!(
+            "the request id's `issued` field contains {ahead}; set it to the server clock from a recent reply"
+        );
         Failure::invalid("options.request_id.issued_hlc", message)
     }
 }
@@ -55,15 +53,15 @@ mod tests {
 
     #[test]
     fn a_replica_that_is_behind_causes_a_temporary_error() {
-        let reason = |message: &str, issued_ms| {
-            let failure = Failure::rejected(Reason::Invalid, message);
+        let reason = |reason, issued_ms| {
+            let failure = Failure::rejected(reason, "text");
             let failure =
                 failure.blame_client_if_ahead(Hlc::from_ms(issued_ms), Hlc::from_ms(1000));
             failure.reason
         };
-        assert_eq!(reason(ISSUED_AHEAD, 900), "CLOCK_OUT_OF_BOUNDS");
-        assert_eq!(reason(ISSUED_AHEAD, 1500), "CLOCK_OUT_OF_BOUNDS");
-        assert_eq!(reason(ISSUED_AHEAD, 2000), "INVALID");
-        assert_eq!(reason("the key is too long", 900), "INVALID");
+        assert_eq!(reason(Reason::IssuedAhead, 900), "CLOCK_OUT_OF_BOUNDS");
+        assert_eq!(reason(Reason::IssuedAhead, 1500), "CLOCK_OUT_OF_BOUNDS");
+        assert_eq!(reason(Reason::IssuedAhead, 2000), "INVALID");
+        assert_eq!(reason(Reason::Invalid, 900), "INVALID");
     }
 }

@@ -8,7 +8,7 @@ macro_rules! kinds {
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub enum FailureKind {
-            /// A reason of the core. It is never `KeyspaceLost`, which clients see as `Damaged`.
+            /// A reason of the core. It is always a [released](Reason::released) reason.
             Core(Reason),
             $(#[doc = concat!("The reason `", $name, "`.")] $variant,)*
         }
@@ -59,9 +59,6 @@ kinds! {
 
 impl From<Reason> for FailureKind {
     fn from(reason: Reason) -> FailureKind {
-        FailureKind::Core(match reason {
-            Reason::KeyspaceLost => Reason::Damaged,
-            other => other,
-        })
+        FailureKind::Core(reason.released())
     }
 }

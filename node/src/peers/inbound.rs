@@ -40,7 +40,7 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
 use crate::service::admin::ReportParts;
 use crate::settings::{Names, Protections};
-use crate::wire::{decode_envelope, unpack};
+use crate::wire::{decode_envelope, encode_changes_error, unpack};
 
 /// Why a peer's handshake was rejected. The error is reported on both nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -485,11 +485,13 @@ impl Peer for PeerService {
                 "only nodes of this cluster may request changes on the peer port, and only within the keyspace's residency",
             ));
         }
-        let outcome = Some(match edge.read_share(share).await {
-            Ok(served) => Outcome::Page(served.into_wire()),
-            Err(failure) => Outcome::Refusal(edge.error(failure)),
-        });
-        let reply = v1::PeerChangesReply { outcome };
+        let reply = match edge.read_share(share).await {
+            Ok(served) => v1::PeerChangesReply {
+                outcome: Some(Outcome::Page(served.into_wire())),
+                ..v1::PeerChangesReply::default()
+            },
+            Err(failure) => encode_changes_error(failure, edge.hlc()),
+        };
         if let Some(((id, ..), peer)) = keyspace.zip(peer) {
             edge.border().count_sent(id, peer, reply.encoded_len());
         }

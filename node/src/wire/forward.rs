@@ -11,7 +11,7 @@ use hansa_consistency::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Reg
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Applied, Found, Level, Path, Receipt, ScannedRow};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::unstable::{Answer, Command, Refusal, Reply, Request, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::forwarded_compare_and_set::Expect as WireExpect;
 use hansa_proto::v1::forwarded_found::Found as WireFound;
@@ -19,6 +19,7 @@ use hansa_proto::v1::forwarded_reply::Answer as WireAnswer;
 use hansa_proto::v1::forwarded_request::Command as WireCommand;
 use hansa_proto::v1::peer_forwarded::Result as WireResult;
 
+use super::causes::{cause_to, message_to, reason_from};
 use super::envelope::{Read, need, node, row, small, stored};
 use super::{WireError, detach, ttl_from_ms};
 
@@ -215,8 +216,9 @@ pub(super) fn result_to(result: Result<Reply, Refusal>) -> WireResult {
         }),
         Err(refusal) => WireResult::Refusal(v1::ForwardedRefusal {
             reason: refusal.reason.name().to_owned(),
+            cause: Some(cause_to(refusal.reason)),
             maybe_applied: refusal.applied == Applied::Maybe,
-            message: refusal.message,
+            message: message_to(refusal.reason, refusal.message),
             etag: refusal.etag,
             context: refusal.context.to_record(),
         }),
@@ -234,7 +236,10 @@ pub(super) fn result_from(result: WireResult) -> Read<Result<Reply, Refusal>> {
             receipt: receipt_from(need(reply.receipt, "receipt")?)?,
         }),
         WireResult::Refusal(refusal) => Err(Refusal {
-            reason: need(Reason::decode(&refusal.reason, &refusal.message), "reason")?,
+            reason: need(
+                reason_from(&refusal.reason, refusal.cause, &refusal.message),
+                "reason",
+            )?,
             applied: match refusal.maybe_applied {
                 true => Applied::Maybe,
                 false => Applied::No,

@@ -8122,6 +8122,13 @@ pub struct PeerChangesRequest {
 /// The reply to a PeerChangesRequest: a page or an error.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerChangesReply {
+    /// The cause of `refusal`. Absent if the sender is older than version 0.5.0.
+    #[prost(enumeration = "PeerCause", optional, tag = "3")]
+    pub cause: ::core::option::Option<i32>,
+    /// For CURSOR_TOO_OLD, the Unix time in milliseconds at which the sender's change history begins. A sender that
+    /// omits `cause` reports this time only in the message.
+    #[prost(uint64, optional, tag = "4")]
+    pub history_start_ms: ::core::option::Option<u64>,
     #[prost(oneof = "peer_changes_reply::Outcome", tags = "1, 2")]
     pub outcome: ::core::option::Option<peer_changes_reply::Outcome>,
 }
@@ -9629,7 +9636,7 @@ pub struct ForwardedReceipt {
 /// The error from a forwarded request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForwardedRefusal {
-    /// The stable name of the cause.
+    /// The stable name of the reason.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
     /// Whether the request may have been applied.
@@ -9642,6 +9649,9 @@ pub struct ForwardedRefusal {
     /// The session's encoded causal context.
     #[prost(bytes = "bytes", tag = "5")]
     pub context: ::prost::bytes::Bytes,
+    /// Absent if the sender is older than version 0.5.0.
+    #[prost(enumeration = "PeerCause", optional, tag = "6")]
+    pub cause: ::core::option::Option<i32>,
 }
 /// For each keyspace, the time up to which the sender has durably applied all writes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9662,6 +9672,48 @@ pub struct PeerApplied {
     /// The time.
     #[prost(fixed64, tag = "2")]
     pub hlc: u64,
+}
+/// A special case of an error's reason that the receiving node handles differently. A receiver ignores a cause
+/// that it does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PeerCause {
+    /// The error is not one of these cases.
+    Unspecified = 0,
+    /// For DAMAGED: the only voting replica of the shard lost its data.
+    KeyspaceLost = 1,
+    /// For INVALID: the clock value in the request ID is too far ahead of the replica's clock.
+    IssuedAhead = 2,
+    /// For NOT_HERE: the write was planned under an older catalog of unique indexes.
+    OutdatedPlan = 3,
+    /// For TOO_STALE: the replica is still copying the requested part of the change history.
+    HistoryArriving = 4,
+}
+impl PeerCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PEER_CAUSE_UNSPECIFIED",
+            Self::KeyspaceLost => "PEER_CAUSE_KEYSPACE_LOST",
+            Self::IssuedAhead => "PEER_CAUSE_ISSUED_AHEAD",
+            Self::OutdatedPlan => "PEER_CAUSE_OUTDATED_PLAN",
+            Self::HistoryArriving => "PEER_CAUSE_HISTORY_ARRIVING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PEER_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "PEER_CAUSE_KEYSPACE_LOST" => Some(Self::KeyspaceLost),
+            "PEER_CAUSE_ISSUED_AHEAD" => Some(Self::IssuedAhead),
+            "PEER_CAUSE_OUTDATED_PLAN" => Some(Self::OutdatedPlan),
+            "PEER_CAUSE_HISTORY_ARRIVING" => Some(Self::HistoryArriving),
+            _ => None,
+        }
+    }
 }
 /// The consistency level of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

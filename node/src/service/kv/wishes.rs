@@ -273,7 +273,7 @@ fn no_preference_met(lanes: Vec<WishState>) -> Failure {
                 "none of the consistency preferences could be met ({reasons}): {}",
                 last.message
             );
-            last
+            last.without_internal_cause()
         }
         None => {
             Failure::internal("internal error: a read at level sla has no consistency preferences")

@@ -51,9 +51,9 @@ const MISSED_PERMILLE: u64 = 300;
 
 /// Whether an error shows a fault. A client cannot know that another node's clock was ahead, or that rebalancing has removed a region.
 fn is_unexpected(world: &World, refusal: &Refusal) -> bool {
-    let is_excused = refusal.message.contains("`issued`")
+    let is_excused = refusal.reason == Reason::IssuedAhead
         || (world.profile.move_us > 0 && refusal.message.contains("ack_regions"));
-    UNEXPECTED_ERRORS.contains(&refusal.reason) && !is_excused
+    UNEXPECTED_ERRORS.contains(&refusal.reason.released()) && !is_excused
 }
 
 #[derive(Debug)]

@@ -32,7 +32,7 @@ use crate::limits::{
 use crate::lock::lock;
 use crate::mutant::core_rules;
 use crate::service::Edge;
-use crate::wire::ServedPage;
+use crate::wire::{ServedPage, decode_changes_error};
 
 /// How long a request waits during rebalancing for the nodes of a region to agree on whether the old or the new replicas serve a shard.
 /// The nodes learn of a new rebalancing stage within a few round trips of each other.
@@ -311,11 +311,16 @@ impl Edge {
         let reply = peer.changes(share).await;
         let reply =
             reply.map_err(|it| failed(&format!("did not return its changes ({})", it.code())))?;
-        match reply.into_inner().outcome {
+        let reply = reply.into_inner();
+        match reply.outcome {
             Some(Outcome::Page(page)) => {
                 ServedPage::from_wire(page, requested_stage).map_err(|it| failed(&it.to_string()))
             }
-            Some(Outcome::Refusal(error)) => Err(Failure::of_neighbour(error)),
+            Some(Outcome::Refusal(error)) => Err(decode_changes_error(
+                error,
+                reply.cause,
+                reply.history_start_ms,
+            )),
             None => Err(failed("returned an empty reply")),
         }
     }
@@ -535,11 +540,7 @@ mod tests {
     #[test]
     fn arriving_history_at_another_node_outranks_a_cursor_that_is_too_old() {
         let arriving = Failure::history_arriving();
-        let arriving = Failure::of_neighbour(v1::Error {
-            reason: arriving.reason.to_owned(),
-            message: arriving.message,
-            ..v1::Error::default()
-        });
+        let arriving = decode_changes_error(arriving.into_error(Hlc::ZERO), None, None);
         assert!(super::super::is_specific_to_node(&arriving) && is_missing_history(&arriving));
         let ranked = [
             not_here("down"),
