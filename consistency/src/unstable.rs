@@ -9,6 +9,7 @@
 //! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
+//! | `capability.rs` | The differences between stored formats |
 //! | `change_level.rs` | The levels of change streams |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //! | `range.rs` | The messages of strong scans |
@@ -20,6 +21,7 @@
 //! The enums are exhaustive on purpose: a new variant does not compile until every `match` in the workspace handles it.
 
 pub mod availability;
+mod capability;
 mod change_level;
 mod claim;
 pub mod clear;
@@ -42,6 +44,7 @@ pub use crate::register::batches::{Batch, Batches, Combined, Executed};
 pub use crate::register::operation::{Action, Operation, Outcome};
 pub use crate::register::route::{Taken, take_delegated};
 pub use crate::register::strong_value::SINGLE_USE_SEQ;
+pub use capability::Capability;
 pub use change_level::ChangeLevel;
 pub use delegation::{Delegate, Delegated};
 pub use durability::{BatchSequence, DiskProgress, EarlyRelease};
