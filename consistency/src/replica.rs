@@ -109,7 +109,7 @@ use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Reader};
 use crate::topology::Topology;
-use crate::unstable::{Effect, Envelope, Message, Reason, Refusal, TaskKind};
+use crate::unstable::{Capability, Effect, Envelope, Message, Reason, Refusal, TaskKind};
 use crate::version::{Ballot, Origin};
 
 pub use crate::limits::batches::BatchSizes;
@@ -405,7 +405,7 @@ impl Replica {
             configuration: self.version(),
             hlc: self.clock.read(turn.now),
             clocks: is_heartbeat.then(|| self.time.clock_report(turn.now.monotonic)),
-            marks_weak_writes: is_heartbeat && self.writes_format_5(),
+            marks_weak_writes: is_heartbeat && self.allows(Capability::WeakWriteMarks),
             also: Vec::new(),
             message,
         }

@@ -194,7 +194,7 @@ impl IntentStep {
     }
 
     /// Whether the step starts an attempt that nodes of an older stored format would misread.
-    pub fn needs_format_5(&self) -> bool {
+    pub fn needs_transaction_groups(&self) -> bool {
         matches!(self, IntentStep::Prepare(it) if !it.versions.is_empty() || it.owner.rows.contains(&it.owner.record))
     }
 

@@ -19,7 +19,7 @@ use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::step::Turn;
 use crate::replica::{Replica, Timer, admission};
 use crate::request::Level;
-use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Reply, Request};
 
 const BUILDING: &str = "the index is not complete yet on any reachable replica of one of its shards; retry later. `hansa index list` \
     shows the progress";
@@ -99,7 +99,7 @@ impl Replica {
             return self.serve_index_part(turn, id);
         }
         // Peers may not understand the query. A new store also has an older format until it has heard from them.
-        if !self.writes_format_4() {
+        if !self.allows(Capability::Indexes) {
             return self.refuse(turn, id, Reason::IndexBuilding, BUILDING);
         }
         let shards = self.queried_shards(query);

@@ -11,7 +11,7 @@ use crate::effect::Note;
 use crate::key::NodeId;
 use crate::message::Heartbeat;
 use crate::mutants::Mutant;
-use crate::unstable::{Envelope, Message};
+use crate::unstable::{Capability, Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::step::Turn;
@@ -159,8 +159,10 @@ impl Replica {
         for roster in &heartbeat.rosters {
             self.learn_roster(turn, roster);
         }
-        let is_partly_confirmed =
-            heartbeat.remembers && !heartbeat.votes && !heartbeat.lost && self.writes_format_5();
+        let is_partly_confirmed = heartbeat.remembers
+            && !heartbeat.votes
+            && !heartbeat.lost
+            && self.allows(Capability::PartialConfirmation);
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };

@@ -7,7 +7,7 @@ use crate::effect::Note;
 use crate::key::{OpId, ShardId};
 use crate::register::intent::IntentStep;
 use crate::request::Level;
-use crate::unstable::{Command, Reason, Refusal, Request};
+use crate::unstable::{Capability, Command, Reason, Refusal, Request};
 
 use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};
@@ -133,7 +133,7 @@ impl Replica {
     /// Whether this replica can accept puts that share an entry now. They are never forwarded, and never wait for their session.
     fn may_share_entry(&self, now: Duration, id: JobId, request: &Request) -> bool {
         let shard = request.command.shard();
-        self.writes_format_5()
+        self.allows(Capability::SharedEntries)
             && self.serves_request(request)
             && self.region_reachable(now, shard)
             && self.full_disk_refusal(id).is_none()
@@ -150,7 +150,8 @@ impl Replica {
         }?;
         self.check_expiry_format(&request.command)?;
         self.check_keep_ttl_format(request)?;
-        if matches!(request.command, Command::Intent(..)) && !self.writes_format_4() {
+        if matches!(request.command, Command::Intent(..)) && !self.allows(Capability::Transactions)
+        {
             return Err(Refusal::not_applied(
                 Reason::Invalid,
                 "transactions require stored format 4, so nothing was applied; upgrade and start every node of this cluster, \
@@ -158,8 +159,8 @@ impl Replica {
             ));
         }
         // The error is temporary, because the coordinator's node can learn of the switch before this node does.
-        if matches!(&request.command, Command::Intent(_, step) if step.needs_format_5())
-            && !self.writes_format_5()
+        if matches!(&request.command, Command::Intent(_, step) if step.needs_transaction_groups())
+            && !self.allows(Capability::TransactionGroups)
         {
             return Err(Refusal::not_applied(
                 Reason::NotHere,
@@ -169,7 +170,7 @@ impl Replica {
         }
         let is_strong_scan =
             request.level == Level::Strong && matches!(request.command, Command::Scan(_));
-        if is_strong_scan && !self.writes_format_4() {
+        if is_strong_scan && !self.allows(Capability::StrongScans) {
             let strong = strong_level_name(&self.topology, request.command.shard().keyspace);
             let message = format!(
                 "scans at level {strong} require stored format 4; read at level eventual or session, or upgrade and start every \

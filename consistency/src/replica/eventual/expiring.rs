@@ -5,7 +5,7 @@ use crate::clock::Hlc;
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::topology::ValueType;
-use crate::unstable::{Command, Reason, Refusal, Request};
+use crate::unstable::{Capability, Command, Reason, Refusal, Request};
 use crate::value::{Actor, Element, State, Update, Writer};
 use crate::version::Dot;
 
@@ -15,7 +15,7 @@ use crate::replica::replies::overflow;
 impl Replica {
     /// Rejects a write of any level that would store an expiry time which some nodes may not be able to decode.
     pub(crate) fn check_expiry_format(&self, command: &Command) -> Result<(), Refusal> {
-        if self.writes_format_3() || command.is_read() {
+        if self.allows(Capability::ExpiringCollections) || command.is_read() {
             return Ok(());
         }
         if let Command::Atomic(_, changes) = command {
@@ -42,7 +42,7 @@ impl Replica {
     ///
     /// The error is temporary, because the node that forwarded the request can learn of the format before this node does.
     pub(crate) fn check_keep_ttl_format(&self, request: &Request) -> Result<(), Refusal> {
-        if !request.keeps_ttl || self.writes_format_5() {
+        if !request.keeps_ttl || self.allows(Capability::KeepTtl) {
             return Ok(());
         }
         Err(Refusal::not_applied(

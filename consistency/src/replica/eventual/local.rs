@@ -16,7 +16,7 @@ use crate::register::intent::IntentStep;
 use crate::request::{Found, Receipt};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
+use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 
@@ -482,7 +482,7 @@ impl Replica {
     /// Whether a delete of a counter writes a *reset*, a state that cancels the observed increments. Until all nodes can read resets, a
     /// delete subtracts the observed value instead.
     pub(crate) fn resets_counters(&self) -> bool {
-        self.writes_format_3() && !self.rules.broken(Mutant::CounterDeleteSubtracts)
+        self.allows(Capability::CounterResets) && !self.rules.broken(Mutant::CounterDeleteSubtracts)
     }
 
     /// The change that cancels the increments that this replica has applied.

@@ -10,7 +10,7 @@ use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::mutants::Mutant;
 use crate::record::Record;
-use crate::unstable::{Command, Reason, Refusal};
+use crate::unstable::{Capability, Command, Reason, Refusal};
 use crate::value::{Element, State};
 use crate::version::{Dot, Tag};
 
@@ -23,8 +23,8 @@ impl Replica {
     pub(crate) fn check_merge_format(&self, command: &Command) -> Result<(), Refusal> {
         if let Command::Merge(_, cluster, state) = command
             && *cluster != self.topology.cluster
-            && (state.has_reset() || state.has_expiry())
-            && !self.writes_format_3()
+            && ((state.has_reset() && !self.allows(Capability::CounterResets))
+                || (state.has_expiry() && !self.allows(Capability::ExpiringCollections)))
         {
             let message = "the backup contains a deleted counter, or a counter or element with a time to live, which requires \
                 stored format 3, so the row was not restored; upgrade and start every node of this cluster, then run the restore again";

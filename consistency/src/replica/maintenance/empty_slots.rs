@@ -20,6 +20,7 @@ use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::tombstone::Tombstone;
+use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -93,7 +94,9 @@ impl Replica {
     /// The shard that the next step scans, and the key after which it starts. The shards take turns.
     pub(crate) fn next_empty_slot_search(&self, now: Now) -> Option<(ShardId, Bytes)> {
         let search = &self.maintenance.collection.empty_slots;
-        if !self.writes_format_4() || self.maintenance.collection.has(RoundKind::EmptySlots) {
+        if !self.allows(Capability::EmptySlotRounds)
+            || self.maintenance.collection.has(RoundKind::EmptySlots)
+        {
             return None;
         }
         if search.after.is_some() {

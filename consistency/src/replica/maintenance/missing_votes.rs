@@ -16,6 +16,7 @@ use crate::port::Family;
 use crate::record::Record;
 use crate::register::Watermark;
 use crate::tombstone::{Collect, Tombstone};
+use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -31,7 +32,7 @@ impl Replica {
     ) -> Option<Ballot> {
         let is_absent = |part| matches!(turn.get(Family::Slot, &layout::slot(row, part)), Ok(None));
         let is_missing = row.is_internal()
-            && self.writes_format_4()
+            && self.allows(Capability::Transactions)
             && !record.retired
             && record.chosen > Ballot::ZERO
             && is_absent(layout::ACCEPTED)

@@ -50,7 +50,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, StrongValue, Watermark};
 use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
-use crate::unstable::{Message, TaskKind};
+use crate::unstable::{Capability, Message, TaskKind};
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};
@@ -222,7 +222,7 @@ impl Replica {
             };
             // An empty slot is collected first, in a round of its own.
             let is_empty = record.retired
-                && self.writes_format_4()
+                && self.allows(Capability::EmptySlotRounds)
                 && slot.value.as_ref().is_some_and(|it| it.state.is_none());
             if serves && (self.has_locks(&slot) || is_empty) {
                 continue;
@@ -723,8 +723,9 @@ impl Replica {
         // not be retired.
         let late = request.step > Step::Agree && slot.promised > request.promised;
         // Before stored format 4, an empty slot is dropped together with a retired row. From then on, it needs a round of its own.
-        let is_ignored =
-            |it: &StrongValue| it.state.is_none() && !it.has_intents() && !self.writes_format_4();
+        let is_ignored = |it: &StrongValue| {
+            it.state.is_none() && !it.has_intents() && !self.allows(Capability::EmptySlotRounds)
+        };
         let is_absent = record.as_ref().is_none_or(|it| it.retired)
             && slot.value.as_deref().is_none_or(is_ignored);
         // An empty slot leaves no retired row. A voter without that slot may never have had it, and must accept it to raise its watermark.

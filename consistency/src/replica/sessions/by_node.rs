@@ -15,6 +15,7 @@ use crate::key::{NodeId, RegionId};
 use crate::limits::CURSOR_NODES_MAX;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
+use crate::unstable::Capability;
 
 use super::resolved::Resolved;
 
@@ -30,7 +31,9 @@ struct RegionWriters {
 impl Replica {
     /// Raises the resolved timestamps of the nodes that a late writer of their region holds back.
     pub(super) fn pass_late_writers(&self, resolved: &mut Resolved) {
-        if !self.writes_format_5() || self.rules.broken(Mutant::LateWriterHoldsRegion) {
+        if !self.allows(Capability::NodesInTokens)
+            || self.rules.broken(Mutant::LateWriterHoldsRegion)
+        {
             return;
         }
         let (mut room, mut held) = (CURSOR_NODES_MAX, resolved.times.clone());

@@ -16,7 +16,7 @@ use crate::key::{NodeId, RegionId};
 use crate::limits::HEARTBEAT_IDLE_MS;
 use crate::mutants::Mutant;
 use crate::request::{Applied, Level};
-use crate::unstable::{Reason, Refusal, Request};
+use crate::unstable::{Capability, Reason, Refusal, Request};
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
@@ -38,7 +38,7 @@ impl Replica {
         // Before format 5, the sender may not try another replica. A retry needs this node, which alone knows its outcome.
         let rejects = matches!(job.requester, Requester::Peer(..))
             && is_weak_write(request)
-            && self.writes_format_5()
+            && self.allows(Capability::CutOffRejection)
             && !self.region_reachable(now, shard)
             && !self.may_reconnect(now, shard)
             && job.stage != JobStage::Begun

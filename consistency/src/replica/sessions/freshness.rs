@@ -23,13 +23,16 @@ use crate::mutants::Mutant;
 use crate::quorum::Committers;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
+use crate::unstable::Capability;
 
 impl Replica {
     /// The replicas that commit a writer's entries, if their clocks can bound its staleness.
     fn freshness_sources(&self, shard: ShardId, writer: NodeId) -> Option<&Committers> {
         let committers = self.shards.get(&shard)?.placement.committers(writer);
-        committers
-            .filter(|_| self.writes_format_4() && !self.rules.broken(Mutant::FreshnessNotRelayed))
+        committers.filter(|_| {
+            self.allows(Capability::RelayedFreshness)
+                && !self.rules.broken(Mutant::FreshnessNotRelayed)
+        })
     }
 
     /// The latest local monotonic time at which this node was fresh for a writer, according to the clocks of the writer's region.

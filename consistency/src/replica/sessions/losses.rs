@@ -18,7 +18,7 @@ use crate::clock::Hlc;
 use crate::gap::Gap;
 use crate::mutants::Mutant;
 use crate::session::Context;
-use crate::unstable::{Reason, Refusal, Reply, Request};
+use crate::unstable::{Capability, Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::pending::Job;
@@ -57,7 +57,7 @@ impl Replica {
     /// because it may have been applied. The write's reply then has the old mark, so the session's next request reports the loss. Returns
     /// whether a read failed.
     pub(crate) fn mark_losses(&self, job: &Job, result: &mut Result<Reply, Refusal>) -> bool {
-        if !self.writes_format_4() && job.loss_mark.is_none() {
+        if !self.allows(Capability::LossMarks) && job.loss_mark.is_none() {
             return false;
         }
         let is_session_lost =

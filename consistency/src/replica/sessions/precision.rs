@@ -18,6 +18,7 @@ use crate::limits::TOKEN_NODE_KEPT_MS;
 use crate::mutants::{Mutant, Rules};
 use crate::replica::Replica;
 use crate::session::{Context, Writer};
+use crate::unstable::Capability;
 
 /// The times up to which nodes are confirmed.
 #[derive(Debug, Default)]
@@ -63,7 +64,7 @@ impl Confirmed {
 impl Replica {
     /// Whether contexts may name nodes.
     pub(super) fn names_nodes(&self) -> bool {
-        self.writes_format_5() && !self.rules.broken(Mutant::TokenOmitsNode)
+        self.allows(Capability::NodesInTokens) && !self.rules.broken(Mutant::TokenOmitsNode)
     }
 
     /// How contexts name the writes of a node.

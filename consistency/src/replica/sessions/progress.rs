@@ -12,7 +12,7 @@ use crate::limits::STABLE_LATE_MS;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
-use crate::unstable::{Message, Progress};
+use crate::unstable::{Capability, Message, Progress};
 
 impl Replica {
     /// The time up to which this node has applied all writes to all of its shards, or `None` if that is unknown.
@@ -72,7 +72,8 @@ impl Replica {
         let everywhere = self
             .applied_everywhere()
             .filter(|it| self.is_report_late(*it));
-        let Some(everywhere) = everywhere.filter(|_| self.writes_format_4()) else {
+        let Some(everywhere) = everywhere.filter(|_| self.allows(Capability::StableByKeyspace))
+        else {
             return;
         };
         let mut applied = self.applied_by_keyspace();

@@ -23,7 +23,7 @@ use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::{STABLE_LATE_MS, STABLE_WITHOUT_MS};
 use crate::mutants::Mutant;
 use crate::quorum::majority;
-use crate::unstable::ChangeLevel;
+use crate::unstable::{Capability, ChangeLevel};
 
 use super::resolved::Resolved;
 use crate::replica::Replica;
@@ -182,7 +182,7 @@ impl Replica {
             .collect();
         // An older node, and an older backup process, assume that every replica has the stable changes.
         let leaves_out = settled.is_empty()
-            && self.writes_format_4()
+            && self.allows(Capability::StableByKeyspace)
             && !self.rules.broken(Mutant::StableWaitsForAll);
         let by_majority = writers_only
             && (settled.is_empty() || !self.rules.broken(Mutant::WritersOnlyNeedsAllInEviction));
@@ -228,7 +228,7 @@ impl Replica {
             let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
             let holds = || held().any(|it| it.holders().contains(**node));
             let matters = || match needs_all {
-                true => !self.writes_format_4() || holds(),
+                true => !self.allows(Capability::StableByKeyspace) || holds(),
                 false => writes(**node),
             };
             says_nothing && self.delays_stable(**node, it, settled) && matters()
@@ -238,7 +238,8 @@ impl Replica {
 
     /// Limits resolved timestamps to the stable timestamp.
     pub(super) fn stable(&self, now: Now, mut resolved: Resolved, level: ChangeLevel) -> Resolved {
-        let writers_only = level == ChangeLevel::StableInWriters && self.writes_format_4();
+        let writers_only =
+            level == ChangeLevel::StableInWriters && self.allows(Capability::StableByKeyspace);
         let mut settled = self.settled_everywhere();
         if writers_only {
             settled.extend(self.remembered_settled());

@@ -11,7 +11,7 @@ use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::register::intent::IntentStep;
 use crate::request::Level;
-use crate::unstable::{Command, Envelope, Event, Message, Request, TimeStatus};
+use crate::unstable::{Capability, Command, Envelope, Event, Message, Request, TimeStatus};
 
 use super::time::{self, HeartbeatTime};
 use crate::replica::admission::ttl_of;
@@ -157,7 +157,7 @@ impl Replica {
             turn.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
         }
         let schedule_ms = self.time.schedule_ms();
-        if schedule_ms != self.stored_time.schedule_ms && self.writes_format_6() {
+        if schedule_ms != self.stored_time.schedule_ms && self.allows(Capability::StoredClockJump) {
             self.stored_time.schedule_ms = schedule_ms;
             turn.store(Family::Meta, layout::JUMP.into(), &schedule_ms);
         }

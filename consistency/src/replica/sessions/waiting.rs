@@ -22,7 +22,7 @@ use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
 use crate::mutants::Mutant;
 use crate::request::{Applied, Level};
 use crate::session::{Context, Writer};
-use crate::unstable::{Command, Message, Reason, Refusal, Reply, Request};
+use crate::unstable::{Capability, Command, Message, Reason, Refusal, Reply, Request};
 use crate::version::Origin;
 
 use crate::replica::internal_events::InternalEvent;
@@ -549,7 +549,7 @@ impl Replica {
     /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
     pub(super) fn peers_understand(&self, command: &Command) -> bool {
         let descends = matches!(command, Command::Scan(scan) if scan.order.is_descending());
-        !descends || self.writes_format_3()
+        !descends || self.allows(Capability::DescendingScans)
     }
 
     /// Forwards a retried write to the node that received its first attempt.

@@ -28,7 +28,7 @@ use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 use crate::session::Context;
-use crate::unstable::{Envelope, Message, Request};
+use crate::unstable::{Capability, Envelope, Message, Request};
 
 use super::dependencies::waits_as_strong;
 
@@ -129,7 +129,7 @@ impl Replica {
 
     /// Stores what the peers have reported, if that has changed.
     pub(super) fn store_mixing_progress(&mut self, turn: &mut Turn<'_>) {
-        let may_store = self.writes_format_6();
+        let may_store = self.allows(Capability::SessionsInOutage);
         let weak = &mut self.sessions.weak;
         if may_store && weak.stored != weak.mixing {
             weak.stored.clone_from(&weak.mixing);
@@ -143,7 +143,7 @@ impl Replica {
             && !self.rules.broken(Mutant::RestoredRowUnmarked);
         let is_unknown = self.sessions.weak.mixing.relaxed > 0
             && !self.rules.broken(Mutant::EarlyWeakWriteUnmarked);
-        self.writes_format_5() && (is_restore || is_unknown)
+        self.allows(Capability::WeakWriteMarks) && (is_restore || is_unknown)
     }
 
     /// Records the configuration version in a peer's heartbeat, and whether the peer marks its writes.

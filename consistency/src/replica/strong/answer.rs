@@ -20,7 +20,7 @@ use crate::register::StrongValue;
 use crate::register::intent::{IntentAnswer, IntentStep};
 use crate::request::{Found, Level, Path, Receipt};
 use crate::session::Context;
-use crate::unstable::{Action, Answer, Outcome, Reason, Refusal, Reply, Request};
+use crate::unstable::{Action, Answer, Capability, Outcome, Reason, Refusal, Reply, Request};
 use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 
@@ -79,7 +79,13 @@ impl Replica {
             let answer =
                 match self.may_have_lost(row.shard(), step, value) && *outcome == Outcome::Read {
                     true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
-                    false => answer(job, outcome, proposal, &context, self.writes_format_5()),
+                    false => answer(
+                        job,
+                        outcome,
+                        proposal,
+                        &context,
+                        self.allows(Capability::TransactionGroups),
+                    ),
                 };
             let result = answer.map(|answer| Reply {
                 answer,
@@ -162,7 +168,9 @@ impl Replica {
         let (proposer, time) = value.last_write()?;
         // A node that restarts also logs its own values late.
         let is_own = proposer.node == self.me.node && logged.ms() < time.ms() + LOGGED_LATE_MS;
-        if is_own || !self.writes_format_4() || self.rules.broken(Mutant::RecoveredWriteDatedLater)
+        if is_own
+            || !self.allows(Capability::RecoveredWriteTimes)
+            || self.rules.broken(Mutant::RecoveredWriteDatedLater)
         {
             return None;
         }

@@ -9,7 +9,7 @@ use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
 use crate::transaction::{IntentStep, KeptPriority, LinkDelay, Priority};
-use crate::unstable::{Command, Reason};
+use crate::unstable::{Capability, Command, Reason};
 
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
@@ -69,7 +69,10 @@ impl Replica {
         }
         let may_claim = job.priority.is_some()
             || step_of(&job.request.command).is_some_and(IntentStep::may_claim);
-        if !may_claim || !self.writes_format_5() || self.rules.broken(Mutant::SlowClaimExpires) {
+        if !may_claim
+            || !self.allows(Capability::TransactionGroups)
+            || self.rules.broken(Mutant::SlowClaimExpires)
+        {
             return;
         }
         let link = self.link_delay(now, row.shard());

@@ -28,7 +28,7 @@ use crate::key::Row;
 use crate::layout;
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader, Write};
-use crate::unstable::{Effect, Envelope, Message};
+use crate::unstable::{Capability, Effect, Envelope, Message};
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -187,10 +187,10 @@ impl Dependencies {
                 (*ballot, accepted.max(row.unwrap_or(0)))
             }
             Message::ReadAnswer { vote, .. } => (Ballot::ZERO, state_of(&vote.row)),
-            Message::Promised { vote, ballot, .. } if step.has_format_3 => {
+            Message::Promised { vote, ballot, .. } if step.allows_early_promises => {
                 (*ballot, state_of(&vote.row))
             }
-            Message::Delegate(group) if step.has_format_3 => {
+            Message::Delegate(group) if step.allows_early_promises => {
                 (group.ballot, state_of(&group.vote.row))
             }
             Message::Accepted { ballot, .. } if rules.broken(Mutant::AcceptanceSentEarly) => {
@@ -210,7 +210,7 @@ impl Dependencies {
 #[derive(Clone, Copy)]
 struct Step {
     sequence: u64,
-    has_format_3: bool,
+    allows_early_promises: bool,
     rules: Rules,
 }
 
@@ -255,7 +255,7 @@ impl Replica {
     pub(crate) fn stamp_dependencies(&mut self, effects: &mut [Effect]) {
         let step = Step {
             sequence: self.store_sequence,
-            has_format_3: self.writes_format_3()
+            allows_early_promises: self.allows(Capability::EarlyPromises)
                 || self.rules.broken(Mutant::PromiseSentEarlyBeforeFormat3),
             rules: self.rules,
         };

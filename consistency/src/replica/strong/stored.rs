@@ -20,6 +20,7 @@ use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::register::paged::{Paging, page_key};
 use crate::register::strong_value::request_ids::{RequestIds, TableCache};
+use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
@@ -101,8 +102,8 @@ impl Replica {
         let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
         turn.keep_replaced_vote(&key);
         let before = stored_paging(turn, &key);
-        let may_page =
-            self.writes_format_3() || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
+        let may_page = self.allows(Capability::PagedRequestIds)
+            || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
         let paging = Paging::of_table(table, self.batches.request_ids_per_page);
         let Some(paging) = paging.filter(|_| may_page) else {
             delete_pages(turn, row, before, 0);

@@ -18,6 +18,7 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
 use crate::port::{Damaged, Family, Reader};
+use crate::unstable::Capability;
 
 use crate::replica::Replica;
 use crate::replica::step::Turn;
@@ -116,7 +117,7 @@ impl Replica {
     /// Updates the horizons with what this node has learned, and stores them if they have changed.
     pub(super) fn update_horizons(&mut self, turn: &mut Turn<'_>) {
         let (cluster, is_lost) = (self.cluster_horizon(), self.is_lost());
-        let (me, may_store) = (self.me.node, self.writes_format_3());
+        let (me, may_store) = (self.me.node, self.allows(Capability::HistoryTransfer));
         let horizons = &mut self.logs.history.horizons;
         horizons.current.cluster = cluster;
         if is_lost && !self.time.is_guess() && std::mem::take(&mut horizons.began_empty) {

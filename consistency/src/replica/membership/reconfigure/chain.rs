@@ -23,8 +23,7 @@ use std::time::Duration;
 
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{
-    Chain, Change, Configuration, FORMAT_CONFIGURED, Moves, Proposal, StoreName, deciders,
-    same_places,
+    Chain, Change, Configuration, Moves, Proposal, StoreName, deciders, same_places,
 };
 use crate::key::NodeId;
 use crate::layout;
@@ -33,7 +32,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
-use crate::unstable::Message;
+use crate::unstable::{Capability, Message};
 use crate::version::Ballot;
 
 use crate::replica::step::Turn;
@@ -196,7 +195,7 @@ impl Replica {
                 // topology that introduces zones until every node reads that format.
                 if topology.has_zones()
                     && !self.topology.has_zones()
-                    && !self.writes_format_3()
+                    && !self.allows(Capability::Zones)
                     && !self.rules.broken(Mutant::ZonesBeforeFormat3)
                 {
                     return None;
@@ -273,28 +272,7 @@ impl Replica {
 
     /// Whether every node can read stored format 2, which introduced configuration versions.
     pub(crate) fn may_configure(&self) -> bool {
-        self.membership.configuration.is_some()
-            || self.membership.format >= u64::from(FORMAT_CONFIGURED)
-    }
-
-    /// Whether every node can read the records and messages of stored format 3.
-    pub(crate) fn writes_format_3(&self) -> bool {
-        self.membership.format >= u64::from(crate::configuration::FORMAT_3)
-    }
-
-    /// Whether all nodes read stored format 4.
-    pub(crate) fn writes_format_4(&self) -> bool {
-        self.membership.format >= u64::from(crate::configuration::FORMAT_4)
-    }
-
-    /// Whether all nodes read stored format 5.
-    pub(crate) fn writes_format_5(&self) -> bool {
-        self.membership.format >= u64::from(crate::configuration::FORMAT_5)
-    }
-
-    /// Whether this node writes stored format 6.
-    pub(crate) fn writes_format_6(&self) -> bool {
-        self.membership.format >= u64::from(crate::configuration::FORMAT_6)
+        self.membership.configuration.is_some() || self.allows(Capability::Configurations)
     }
 
     /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.

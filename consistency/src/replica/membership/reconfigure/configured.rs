@@ -26,7 +26,7 @@ use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::topology::Topology;
-use crate::unstable::{Envelope, Message};
+use crate::unstable::{Capability, Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
@@ -75,6 +75,11 @@ impl Replica {
             self.membership.format = format;
             turn.store(Family::Meta, layout::FORMAT.into(), &format);
         }
+    }
+
+    /// Whether this node knows that every node reads a stored format with this capability.
+    pub(crate) fn allows(&self, capability: Capability) -> bool {
+        capability.is_in(self.membership.format)
     }
 
     /// The version of the configuration; 0 without one.

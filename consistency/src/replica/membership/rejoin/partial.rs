@@ -36,6 +36,7 @@ use crate::replica::step::Turn;
 use crate::replica::stored::read_meta;
 use crate::replica::summaries::SummaryAudit;
 use crate::replica::{Replica, Standing};
+use crate::unstable::Capability;
 
 /// The stored record of the starts since peers last confirmed the whole store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -153,7 +154,9 @@ impl Replica {
 
     /// Starts or extends partial confirmation, if the startup check has had no result in time.
     pub(crate) fn confirm_partly(&mut self, turn: &mut Turn<'_>) {
-        if !self.uses_unconfirmed_store(turn.now.monotonic) || !self.writes_format_5() {
+        if !self.uses_unconfirmed_store(turn.now.monotonic)
+            || !self.allows(Capability::PartialConfirmation)
+        {
             return;
         }
         let partial = &self.membership.partial;

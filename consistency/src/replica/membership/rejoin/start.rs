@@ -48,7 +48,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::request::Level;
 use crate::topology::Topology;
-use crate::unstable::{Message, Request, TaskKind};
+use crate::unstable::{Capability, Message, Request, TaskKind};
 use crate::version::ShardEpoch;
 
 use crate::replica::internal_events::InternalEvent;
@@ -301,7 +301,7 @@ impl Replica {
                 newest: self.membership.opened_newest,
             };
             turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
-            if self.writes_format_5() {
+            if self.allows(Capability::PartialConfirmation) {
                 self.membership.partial.store(turn);
             }
         }

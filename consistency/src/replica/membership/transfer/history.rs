@@ -30,7 +30,7 @@ use crate::limits::{COPY_BYTES_PER_SECOND, HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_M
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
-use crate::unstable::{History, HistoryPage, HistoryRequest, HistoryRun, Message};
+use crate::unstable::{Capability, History, HistoryPage, HistoryRequest, HistoryRun, Message};
 
 /// The progress of the history copies. After a restart, the node queries the old replicas again, but
 /// requests only the entries that are still missing.
@@ -96,7 +96,7 @@ impl Replica {
     /// Whether the current rebalancing has yet to bring some of a shard's history to this node.
     pub(crate) fn lacks_history(&self, shard: ShardId) -> bool {
         self.keeps_history()
-            && self.writes_format_3()
+            && self.allows(Capability::HistoryTransfer)
             && self.has_unfinished_copy(shard)
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
@@ -108,7 +108,7 @@ impl Replica {
 
     /// Whether the current stage copies the entries of the history, and not only its horizons.
     fn stage_copies_entries(&self) -> bool {
-        self.stage() == Some(Stage::Moved) || !self.writes_format_5()
+        self.stage() == Some(Stage::Moved) || !self.allows(Capability::BackgroundHistoryCopy)
     }
 
     /// Whether this node lacks a part of a shard's history that the current stage requires.

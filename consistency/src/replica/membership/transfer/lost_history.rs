@@ -15,6 +15,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
+use crate::unstable::Capability;
 
 /// The shards whose history this node has yet to recover.
 #[derive(Debug, Default)]
@@ -50,7 +51,7 @@ impl Replica {
 
     /// Plans to copy the missing history of a shard, unless a rebalancing brings it.
     pub(crate) fn plan_history_recovery(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let is_due = self.writes_format_5()
+        let is_due = self.allows(Capability::BackgroundHistoryCopy)
             && !self.is_arriving(shard)
             && !self.missing_history(turn.now, shard).is_empty()
             && !self.rules.broken(Mutant::HistoryNotRecovered);

@@ -13,8 +13,8 @@ use crate::replica::Replica;
 use crate::replica::dead_runs::{Run, RunFinder, RunKind};
 use crate::replica::listing::Listing;
 use crate::replica::step::Turn;
-use crate::unstable::Scan;
 use crate::unstable::range::{RangeQuery, RowStatus};
+use crate::unstable::{Capability, Scan};
 
 use super::Round;
 use super::report::digest_of;
@@ -22,7 +22,7 @@ use super::report::digest_of;
 impl Replica {
     /// Whether the replicas omit dead rows from the queries that this node serves.
     pub(crate) fn omits_dead_rows(&self) -> bool {
-        self.writes_format_5()
+        self.allows(Capability::OmittedDeadRows)
     }
 
     /// Lists a page of a strong query. If `omits` is set, also returns the runs of the rows that it has omitted.

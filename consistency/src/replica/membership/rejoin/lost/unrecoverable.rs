@@ -20,7 +20,7 @@ use crate::replica::shard::Shard;
 use crate::replica::step::Turn;
 use crate::replica::stored::read_named;
 use crate::request::Level;
-use crate::unstable::{KEYSPACE_LOST, Reason, Refusal, Request};
+use crate::unstable::{Capability, KEYSPACE_LOST, Reason, Refusal, Request};
 use crate::version::Origin;
 
 /// The shards that are recorded as unrecoverable. For each shard, a flag shows whether any data of its keyspace survived.
@@ -96,7 +96,7 @@ impl Replica {
     pub(super) fn may_recover_without(&self, held: &Shard) -> bool {
         self.is_only_voter(held)
             && held.placement.stage().is_none()
-            && self.writes_format_3()
+            && self.allows(Capability::LostKeyspaceRecovery)
             && !self.peers.is_empty()
             && !self.rules.broken(Mutant::LostKeyspaceBlocksNode)
     }

@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::configuration::FORMAT_4;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
@@ -18,6 +17,7 @@ use crate::replica::Replica;
 use crate::replica::shard::LogStates;
 use crate::replica::step::Turn;
 use crate::replica::stored::{read_meta, read_named};
+use crate::unstable::Capability;
 
 /// The newest entries that a node wrote to its previous store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +45,8 @@ impl Encode for LastWrites {
 
 /// Builds the record for the new store from an old store that has all of its node's writes.
 pub(super) fn record(old: &dyn Reader, node: NodeId) -> Result<Option<(Bytes, Bytes)>, Damaged> {
-    if read_meta::<u64>(old, layout::FORMAT)?.is_none_or(|it| it < u64::from(FORMAT_4)) {
+    if read_meta::<u64>(old, layout::FORMAT)?.is_none_or(|it| !Capability::LosslessReturn.is_in(it))
+    {
         return Ok(None);
     }
     let mut last = LastWrites {

@@ -30,6 +30,7 @@ use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::step::Turn;
+use crate::unstable::Capability;
 
 /// The nodes that all replicas have reported as settled.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -127,7 +128,10 @@ impl Replica {
 
     /// Stores the nodes that have become settled everywhere.
     pub(crate) fn remember_settled(&mut self, turn: &mut Turn<'_>) {
-        if !self.writes_format_5() || !self.votes() || self.rules.broken(Mutant::SettledForgotten) {
+        if !self.allows(Capability::WritersOnlyConsumers)
+            || !self.votes()
+            || self.rules.broken(Mutant::SettledForgotten)
+        {
             return;
         }
         let (mut nodes, known) = (self.settled_everywhere(), self.remembered_settled());
