@@ -200,8 +200,8 @@ pub struct Call {
     pub quorums: Quorums,
     /// The delay to the farthest of those quorums, which [`Call::measure_link`] sets.
     pub link: LinkDelay,
-    /// Whether the cluster writes stored format 5, which groups and separate deciding records need.
-    pub has_format_5: bool,
+    /// Whether the cluster allows `Capability::TransactionGroups`.
+    pub allows_groups: bool,
     /// Whether the cluster writes stored format 6, in which the local reads of a transaction wait for its token as a strong request does.
     pub has_format_6: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
@@ -234,7 +234,7 @@ impl Call {
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
             link: LinkDelay::default(),
-            has_format_5: false,
+            allows_groups: false,
             has_format_6: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,
@@ -244,8 +244,8 @@ impl Call {
     }
 
     /// Adds what the coordinator must know about the cluster. Without it, the call is served as in stored format 4.
-    pub fn describe(&mut self, topology: &Topology, has_format_5: bool) {
-        self.has_format_5 = has_format_5;
+    pub fn describe(&mut self, topology: &Topology, allows_groups: bool) {
+        self.allows_groups = allows_groups;
         self.keyspaces.clear();
         for id in self.targets.iter().map(|it| it.row.shard().keyspace) {
             self.keyspaces.entry(id).or_insert_with(|| KeyspaceFacts {

@@ -143,7 +143,7 @@ impl Call {
     /// Whether this call can commit in one attempt with the first call of a group in its lane.
     fn may_join(&self, first: &Call) -> bool {
         // The stamps of a regional keyspace have no strong versions, which order the writes of one prepare.
-        let is_combinable = |it: &Call| it.has_format_5 && it.region.is_none();
+        let is_combinable = |it: &Call| it.allows_groups && it.region.is_none();
         let is_restricted = self.is_restricted || first.is_restricted;
         is_combinable(self)
             && is_combinable(first)

@@ -43,7 +43,7 @@ impl Replica {
 impl Call {
     /// Adds the speed of the node's links to a described call. Before stored format 5, claims cannot last longer, so no link counts as slow.
     pub fn measure_link(&mut self, status: &Status) {
-        if self.has_format_5 && self.region.is_none() {
+        if self.allows_groups && self.region.is_none() {
             let delays = self.quorums.iter().map(|it| delay_to_majority(it, status));
             self.link = delays.max().unwrap_or_default();
         }

@@ -187,7 +187,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
     fn voters(&self) -> BTreeMap<KeyspaceId, BTreeSet<RegionId>> {
         let is_broken = self.reader.steps.broken(Mutant::RecoveryNeedsNarrowRows);
         let calls = self.members.iter().map(|it| &it.call);
-        let calls = calls.filter(|it| it.has_format_5 && it.region.is_none() && !is_broken);
+        let calls = calls.filter(|it| it.allows_groups && it.region.is_none() && !is_broken);
         let keyspaces = calls.flat_map(|it| &it.keyspaces);
         keyspaces.map(|(id, it)| (*id, it.voters.clone())).collect()
     }

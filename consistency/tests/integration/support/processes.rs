@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::unstable::transaction::{
     Abandoned, AttemptIds, Call, Committed, Failed, Item, KeptClaims, ManualQueue, Next, Observed,
     Process, TransactionId, evaluate,
 };
-use hansa_consistency::unstable::{Event, Reason, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Capability, Event, Reason, Refusal, Reply, Request};
 
 use super::cluster::Cluster;
 use super::render;
@@ -138,8 +137,8 @@ impl Cluster {
         let (id, evaluated) = (self.fresh_op(), items.clone());
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
-        call.describe(topology, self.format() >= FORMAT_5);
-        call.has_format_6 = self.format() >= FORMAT_6;
+        call.describe(topology, Capability::TransactionGroups.is_in(self.format()));
+        call.has_format_6 = Capability::SessionsInOutage.is_in(self.format());
         if let Some(replica) = replica {
             call.measure_link(&replica.status(self.now_at(node)));
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
 use hansa_consistency::session::Context;
@@ -12,7 +11,7 @@ use hansa_consistency::unstable::transaction::{
     Abandoned, AttemptIds, Call, Group, IntentStep, KeptClaims, ManualMember, ManualQueue, Next,
     Observed, Process, TransactionId,
 };
-use hansa_consistency::unstable::{Command, Event, Reason, Refusal, Reply, Request};
+use hansa_consistency::unstable::{Capability, Command, Event, Reason, Refusal, Reply, Request};
 
 use super::ledger::Member;
 use super::report::Count;
@@ -138,9 +137,10 @@ impl Transactions {
         call.describe(
             inspection::topology(replica),
             world.now_us >= self.settings.format_5_from_us
-                && world.format_of(host.node) >= FORMAT_5,
+                && Capability::TransactionGroups.is_in(world.format_of(host.node)),
         );
-        call.has_format_6 = call.has_format_5 && world.format_of(host.node) >= FORMAT_6;
+        call.has_format_6 =
+            call.allows_groups && Capability::SessionsInOutage.is_in(world.format_of(host.node));
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());
