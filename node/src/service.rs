@@ -26,6 +26,7 @@
 //! 10. `service/restores.rs`: keyspaces that were restored in place of lost ones.
 
 pub(crate) mod admin;
+pub(crate) mod base;
 mod indexes;
 pub(crate) mod kv;
 pub(crate) mod request;
@@ -51,6 +52,7 @@ use tonic::Status;
 
 use self::admin::AdminState;
 use self::admin::health::NotServing;
+use self::base::BaseState;
 use self::indexes::{IndexState, checked_row};
 use self::kv::KvState;
 use self::request::RequestState;
@@ -80,6 +82,8 @@ pub struct Edge {
     pub(crate) driver: DriverHandle,
     pub(crate) metrics: Arc<Metrics>,
     started: Instant,
+    is_joining: bool,
+    base: BaseState,
     requests: RequestState,
     kv: KvState,
     streams: StreamState,
@@ -128,8 +132,9 @@ impl Edge {
         safeguards: Safeguards,
     ) -> Arc<Edge> {
         let admin = AdminState::new(&driver);
+        let is_joining = safeguards.is_joining;
         let security = SecurityState::open(defaults.dir(), &names, node, &metrics, safeguards);
-        let requests = RequestState::new(traces, &metrics);
+        let base = BaseState::new(defaults, &metrics);
         Arc::new_cyclic(|this| Edge {
             this: Weak::clone(this),
             names,
@@ -138,8 +143,10 @@ impl Edge {
             driver,
             metrics,
             started: Instant::now(),
-            requests,
-            kv: KvState::new(defaults),
+            is_joining,
+            base,
+            requests: RequestState::new(traces),
+            kv: KvState::new(),
             streams: StreamState::default(),
             security,
             admin,
@@ -184,7 +191,7 @@ impl Edge {
 
     /// Whether this node is waiting for a configuration that includes it.
     pub(crate) fn is_joining(&self) -> bool {
-        self.safeguards().is_joining
+        self.is_joining
     }
 
     /// Whether this node is in a *witness* region, which stores rows and votes but does not serve clients.

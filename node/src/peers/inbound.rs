@@ -38,7 +38,7 @@ use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Edge;
-use crate::service::admin::ReportParts;
+use crate::service::base::reports::ReportParts;
 use crate::settings::{Names, Protections};
 use crate::wire::{decode_envelope, encode_changes_error, unpack};
 

@@ -14,7 +14,6 @@
 //! - `admin/confirm_time.rs`: adopting a jump of the clocks.
 //! - `admin/healing.rs`: waiting until the node may discard damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
-//! - `admin/lost.rs`: reporting keyspaces that lost their only voting replica.
 //! - `admin/trips.rs`: round-trip times between other regions.
 
 pub(crate) mod backup;
@@ -25,35 +24,31 @@ mod confirm_time;
 mod conflicts;
 mod healing;
 pub(crate) mod health;
-mod lost;
 mod placement;
 mod repair;
 mod trips;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
-use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
+use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::replica::{self, Obstacle, Standing};
 use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 
-use self::check::PeerReports;
-pub(crate) use self::check::ReportParts;
-pub(super) use self::check::UNREACHABLE;
 use self::healing::HealingWait;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
 use super::Edge;
+use super::base::reports::standing;
 use crate::access::{Principal, Who};
 use crate::driver::{Condition, DriverHandle};
 use crate::failure::Failure;
 use crate::health::HubProblems;
 use crate::limits::{BACKUP_CALLS_MAX, DIGEST_WITHIN};
-use crate::maintenance::Compactions;
 use crate::settings::{
     KEYS_TYPE, Names, NodeSettings, RegionSettings, mixing_name, value_type_name,
 };
@@ -67,10 +62,7 @@ pub(super) struct AdminState {
     /// Limits the concurrent shard reads and page merges of backups and restores.
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
-    reports: PeerReports,
     healing: HealingWait,
-    /// Set if the node has a maintenance thread.
-    compactions: OnceLock<Arc<Compactions>>,
 }
 
 impl AdminState {
@@ -80,9 +72,7 @@ impl AdminState {
             digest_turn: Mutex::default(),
             backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
-            reports: PeerReports::default(),
             healing: HealingWait::default(),
-            compactions: OnceLock::new(),
         }
     }
 }
@@ -95,17 +85,6 @@ impl Edge {
     #[cfg(test)]
     pub(crate) fn digest_turn(&self) -> &Mutex<()> {
         &self.admin.digest_turn
-    }
-
-    /// The shards of a keyspace that this node holds.
-    pub(super) fn held_shards(&self, keyspace: KeyspaceId) -> impl Iterator<Item = ShardId> + '_ {
-        let names = self.names();
-        let topology = names.topology();
-        let shards = topology
-            .keyspace(keyspace)
-            .map_or(0, |policy| policy.shards);
-        let shards = (0..shards).map(move |index| ShardId { keyspace, index });
-        shards.filter(|shard| self.holds(*shard))
     }
 
     /// Returns the node's status. `caller` shows whether the caller connected without TLS, which affects the reported certificate
@@ -479,14 +458,6 @@ fn membership(names: &Names, node: NodeId) -> v1::StatusReply {
         reply.leaving = only_in(&under_way.from, names.topology());
     }
     reply
-}
-
-fn standing(standing: &Standing) -> v1::Standing {
-    match standing {
-        Standing::Asking { .. } => v1::Standing::Asking,
-        Standing::Voting => v1::Standing::Voting,
-        Standing::Lost => v1::Standing::Lost,
-    }
 }
 
 /// The regions that vote on a keyspace. The list is filled only if the keyspace has a read-only region, because otherwise all of its

@@ -45,15 +45,12 @@ pub(super) use self::scan::index::QueriedIndex;
 use self::wishes::ServedRead;
 use super::Edge;
 use super::request::parts::part_for;
-use crate::defaults::DefaultLevels;
 use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::wire::{self, Options, Target};
 
 /// The part of an [`Edge`] that serves reads and writes.
 pub(super) struct KvState {
-    /// Each keyspace's default consistency level, for requests that do not specify a level.
-    defaults: DefaultLevels,
     /// Limits the number of keys that are read concurrently, across all unary `BatchGet` calls. Each `Pipe` (a client's request stream)
     /// has its own limit.
     batch_capacity: BatchCapacity,
@@ -62,9 +59,8 @@ pub(super) struct KvState {
 }
 
 impl KvState {
-    pub(super) fn new(defaults: DefaultLevels) -> KvState {
+    pub(super) fn new() -> KvState {
         KvState {
-            defaults,
             batch_capacity: BatchCapacity::default(),
             batch_writes: batch_write::Admission::default(),
             hot: HotKeys::new(Instant::now()),
@@ -105,10 +101,6 @@ impl Lifetime {
 }
 
 impl Edge {
-    pub(crate) fn default_levels(&self) -> &DefaultLevels {
-        &self.kv.defaults
-    }
-
     /// The limit on concurrently read keys that all unary batch reads share.
     pub(crate) fn batch_capacity(&self) -> &BatchCapacity {
         &self.kv.batch_capacity
@@ -328,7 +320,7 @@ impl Edge {
     pub(super) fn default_of_batch(&self, id: KeyspaceId, batch: &v1::BatchGetRequest) -> Level {
         let keys = batch.keys.iter().take(BATCH_KEYS_MAX);
         let names = self.names();
-        let levels = keys.map(|it| self.kv.defaults.of(names.part_for(id, &it.key)));
+        let levels = keys.map(|it| self.default_levels().of(names.part_for(id, &it.key)));
         levels.max().unwrap_or(Level::Eventual)
     }
 

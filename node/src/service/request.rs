@@ -6,7 +6,7 @@
 //!
 //! A request is authorized as a whole, before any of its rows is read. A node that is stopping or *drained* (told by an
 //! operator to serve no clients) rejects new requests. It still accepts the retry of a write whose first attempt it
-//! received, because no other node may know the outcome. This file holds the stopping and drained states.
+//! received, because no other node may know the outcome. This file sets the stopping and drained states.
 //!
 //! # Reading order
 //!
@@ -50,7 +50,7 @@ mod repeated;
 pub(crate) mod serve;
 mod slow;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use hansa_proto::v1;
@@ -60,20 +60,13 @@ use self::endpoint::Tables;
 use self::slow::SlowLog;
 use super::Edge;
 use crate::access::Principal;
-use crate::driver::Budget;
 use crate::failure::Failure;
-use crate::metrics::Metrics;
 use crate::traces::Traces;
 
 /// The part of an [`Edge`] that admits and tracks requests.
 pub(super) struct RequestState {
-    /// Set when the node is about to stop.
-    stopping: AtomicBool,
-    /// Set while clients should use other nodes.
-    drained: AtomicBool,
     /// The number of client requests in progress.
     serving: AtomicUsize,
-    budget: Arc<Budget>,
     pipes: Streams,
     incoming_links: Streams,
     slow: SlowLog,
@@ -83,12 +76,9 @@ pub(super) struct RequestState {
 }
 
 impl RequestState {
-    pub(super) fn new(traces: Traces, metrics: &Metrics) -> RequestState {
+    pub(super) fn new(traces: Traces) -> RequestState {
         RequestState {
-            stopping: AtomicBool::new(false),
-            drained: AtomicBool::new(false),
             serving: AtomicUsize::new(0),
-            budget: Budget::new(metrics.request_memory.clone()),
             pipes: Streams::default(),
             incoming_links: Streams::default(),
             slow: SlowLog::default(),
@@ -109,17 +99,9 @@ impl Edge {
         &self.requests.incoming_links
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
-        self.requests.stopping.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn is_drained(&self) -> bool {
-        self.requests.drained.load(Ordering::Relaxed)
-    }
-
     /// Marks the node as stopping. It reports itself as unhealthy from now on.
     pub fn begin_to_stop(&self) {
-        self.requests.stopping.store(true, Ordering::SeqCst);
+        self.base.stopping.store(true, Ordering::SeqCst);
         self.wake_waiting_streams();
     }
 
@@ -130,7 +112,7 @@ impl Edge {
         drained: bool,
     ) -> Result<v1::DrainReply, Failure> {
         let drain = async {
-            if self.requests.drained.swap(drained, Ordering::SeqCst) != drained {
+            if self.base.drained.swap(drained, Ordering::SeqCst) != drained {
                 tracing::info!(drained, "drain state changed");
                 self.wake_waiting_streams();
             }

@@ -18,8 +18,8 @@
 //! 5. `topology/defaults.rs`: setting default levels.
 //! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
 //! 7. `topology/indexes.rs`: changing the definitions of indexes.
-//! 8. `topology/stored_format.rs`: whether this node knows the cluster's stored format.
-//! 9. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
+//! 8. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
+//! 9. `topology/lost.rs`: changes that would move a lost keyspace.
 
 mod deciding;
 mod defaults;
@@ -27,13 +27,13 @@ mod eviction;
 mod format1;
 mod indexes;
 mod joining;
+mod lost;
 mod offer;
-mod stored_format;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::{Change, Configuration, FORMAT_4, MoveRefused};
@@ -51,7 +51,6 @@ use super::Edge;
 use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
-use crate::greeting::Greeting;
 use crate::limits::{
     DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX, TOPOLOGY_VALUES_MAX,
 };
@@ -70,9 +69,6 @@ pub(super) struct TopologyState {
     plan_turn: Arc<tokio::sync::Mutex<()>>,
     /// A peer's configuration with which this node may have to restart.
     offered: watch::Sender<Option<Offer>>,
-    /// The state of the handshakes with peers, which records the stored formats (versions of the on-disk layout) that each node can read.
-    /// The reference is weak because that state holds the store, which must close when the node stops.
-    greeting: OnceLock<Weak<Greeting>>,
     joining: JoiningNodes,
 }
 
@@ -320,18 +316,6 @@ pub(crate) fn absent(names: &Names) -> Vec<String> {
 }
 
 impl Edge {
-    /// Returns the node's handshake state, or `None` if the peer port is not being served.
-    pub(crate) fn greeting(&self) -> Option<Arc<Greeting>> {
-        self.topology.greeting.get().and_then(Weak::upgrade)
-    }
-
-    /// Sets the node's handshake state. Only the first call has an effect.
-    pub(crate) fn set_greeting(&self, greeting: &Arc<Greeting>) {
-        self.topology
-            .greeting
-            .get_or_init(|| Arc::downgrade(greeting));
-    }
-
     pub(super) fn joining(&self) -> &JoiningNodes {
         &self.topology.joining
     }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::indexes::{call, keys};
 use super::*;
 use crate::late::LateRowMerger;
-use crate::service::admin::ReportParts;
+use crate::service::base::reports::ReportParts;
 
 const USERS: &str = r#"
 [[keyspaces]]

@@ -15,21 +15,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hansa_backup::page::PageBuilder;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::{DecodeError, Encode as _};
-use hansa_consistency::configuration::{FORMAT_3, Moves, Placement};
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::port::{Damaged, Family};
-use hansa_consistency::quorum::majority;
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::topology::{Keyspace, Mixing};
+use hansa_consistency::request::Level;
+use hansa_consistency::topology::Keyspace;
 use hansa_consistency::unstable::{Command, Reason, Refusal, Request, Scan};
 use hansa_consistency::value::State;
 use hansa_consistency::version::Ballot;
@@ -46,6 +43,7 @@ use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::BACKUP_PAGE_WITHIN;
 use crate::service::Edge;
+use crate::service::base::merge::partly_applied;
 use crate::store::{StoreError, View};
 use crate::wire::{self, Target};
 
@@ -201,14 +199,6 @@ impl Edge {
             self.merge_page(request, within),
         )
         .await
-    }
-
-    /// Whether this node holds a complete replica of a shard.
-    pub(in crate::service) fn holds(&self, shard: ShardId) -> bool {
-        let names = self.names();
-        let none = Moves::default();
-        let placement = Placement::of(names.topology(), names.moves().unwrap_or(&none), shard);
-        placement.readers().contains(self.node) && !self.is_joining()
     }
 
     /// Resolves a keyspace, and checks that the caller may read and merge its pages. A keyspace that holds the encryption keys of data
@@ -416,55 +406,6 @@ impl Edge {
         self.merge_durably(policy, deadline, merge).await?;
         self.register_restored_row(row, deadline).await
     }
-
-    /// Runs a merge, or an atomic write of merges, so that all later strong operations see it.
-    pub(in crate::service) async fn merge_durably(
-        &self,
-        policy: &Keyspace,
-        deadline: Duration,
-        merge: Command,
-    ) -> Result<(), Failure> {
-        let rows: Vec<Row> = merge
-            .parts()
-            .iter()
-            .filter_map(Command::row)
-            .cloned()
-            .collect();
-        // Write to enough regions that every majority includes one of them.
-        let names = self.names();
-        let regions = names
-            .topology()
-            .voting_regions(merge.shard().keyspace)
-            .count()
-            .max(1);
-        let further = (regions - majority(regions)) as u8;
-        let merged = self.execute(plain(merge, Level::Eventual, further, deadline));
-        if let Err(failure) = merged.await {
-            if failure.has_reason(Reason::Invalid) {
-                // The core rejects some rows before format 3.
-                self.writes_format(FORMAT_3)?;
-            }
-            return Err(failure);
-        }
-        // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
-        // replicas, the merge may be acknowledged before every replica in a quorum has applied it.
-        if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {
-            return Ok(());
-        }
-        // A later conditional write must see the merged row. But a proposer may skip the prepare phase with a ballot that it reserved
-        // during its previous write, and would then miss the row. A strong read prevents this, because it makes a quorum accept, under a
-        // new ballot, a value that includes the row.
-        let get = |row| plain(Command::Get(row), Level::Strong, 0, deadline);
-        let read = |row| self.read_within_budget(get(row), drop);
-        for absorbed in join_all(rows.into_iter().map(read)).await {
-            match absorbed {
-                // The read has merged the row into the chosen value. It failed only because the counter's total overflows.
-                Err(failure) if failure.has_reason(Reason::Overflow) => {}
-                other => other?,
-            }
-        }
-        Ok(())
-    }
 }
 
 /// An eventual scan for the first row of a shard.
@@ -476,12 +417,6 @@ fn scan_first_row(shard: ShardId, deadline: Duration) -> Request {
         1,
     ));
     plain(scan, Level::Eventual, 0, deadline)
-}
-
-/// Marks a row's failure as possibly applied, because the request may have written other rows.
-pub(in crate::service) fn partly_applied(mut failure: Failure) -> Failure {
-    failure.applied = Applied::Maybe;
-    failure
 }
 
 /// Reads a shard to its end, or until `each` breaks. Even an empty shard has one page.

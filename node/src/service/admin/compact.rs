@@ -7,29 +7,15 @@ use hansa_proto::v1;
 use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
-use crate::maintenance::Compactions;
-use crate::maintenance::ErasureRequests;
 use crate::service::Edge;
 
 impl Edge {
-    /// Connects the handlers to the node's maintenance thread.
-    pub(crate) fn set_compactions(&self, compactions: Arc<Compactions>) {
-        let _ = self.admin.compactions.set(compactions);
-    }
-
-    pub(in crate::service) fn erasure_requests(&self) -> Result<&ErasureRequests, Failure> {
-        let requests = self.admin.compactions.get().map(|it| it.erasures());
-        requests.ok_or_else(|| Failure::not_served("this node does not compact its store"))
-    }
-
     pub(crate) async fn compact(
         self: &Arc<Edge>,
         principal: &Principal,
         request: &v1::CompactRequest,
     ) -> Result<v1::CompactReply, Failure> {
-        let compactions = self.admin.compactions.get();
-        let compactions = compactions
-            .ok_or_else(|| Failure::not_served("this node does not compact its store"))?;
+        let compactions = self.compactions()?;
         if request.start {
             self.require(principal, "compact", Need::to(Verb::Operate))?;
             let begin = async {

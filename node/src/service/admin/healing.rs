@@ -22,6 +22,7 @@ use hansa_proto::v1;
 
 use crate::lock::lock;
 use crate::service::Edge;
+use crate::service::base::reports::ReportParts;
 use crate::settings::Names;
 
 /// The mean time between two attempts.
@@ -127,7 +128,7 @@ impl Edge {
                     .iter()
                     .filter(|it| !it.evicted && needs(&names, self.node, it.node));
                 let (nodes, calls): (Vec<_>, Vec<_>) = needed
-                    .map(|it| (it.node, self.peer_report(it, super::ReportParts::Files)))
+                    .map(|it| (it.node, self.peer_report(it, ReportParts::Files)))
                     .unzip();
                 obstacles(
                     names.topology(),

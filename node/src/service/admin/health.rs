@@ -9,7 +9,7 @@ use hansa_consistency::replica::{Standing, Status};
 use hansa_consistency::request::Level;
 
 use crate::driver::Condition;
-use crate::limits::{DISK_SILENT_MAX, STATUS_SILENT_MAX};
+use crate::limits::STATUS_SILENT_MAX;
 use crate::metrics::{self, Metrics};
 use crate::service::Edge;
 use crate::settings::Names;
@@ -156,14 +156,6 @@ impl Edge {
             &levels,
             is_offered && self.driver.is_regional_available(),
         ))
-    }
-
-    /// Whether the disk has recently completed a sync, or had nothing to sync.
-    pub(crate) fn disk_answers(&self) -> bool {
-        // A node that wrote while its clock was ahead waits for the other clocks to catch up. It makes no periodic writes during that
-        // wait, so its disk is idle and must not count as unresponsive.
-        let waits = self.driver.status().clock_ahead > std::time::Duration::ZERO;
-        waits || self.metrics.disk_silent_for() <= DISK_SILENT_MAX
     }
 }
 

@@ -19,7 +19,7 @@ use super::AppliedCatalog;
 use super::progress::{ClusterProgress, NodeProgress, by_node, holders};
 use crate::driver::BarrierReports;
 use crate::service::Edge;
-use crate::service::admin::UNREACHABLE;
+use crate::service::base::reports::UNREACHABLE;
 use crate::settings::Names;
 
 /// The time in which this node's barrier reports must be durable. Otherwise its report omits them, so that a slow disk does not hide the

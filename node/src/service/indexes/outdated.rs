@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::admin::ReportParts;
+use crate::service::base::reports::ReportParts;
 
 /// The pause before a write is planned again under the same catalog. A forwarded write can be rejected although its catalog is current.
 const REPLAN_PAUSE: Duration = Duration::from_millis(20);

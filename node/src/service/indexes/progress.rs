@@ -14,7 +14,7 @@ use super::stores::Conflict;
 use crate::driver::BarrierReports;
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::admin::{ReportParts, UNREACHABLE};
+use crate::service::base::reports::{ReportParts, UNREACHABLE};
 use crate::settings::Names;
 use crate::wire;
 

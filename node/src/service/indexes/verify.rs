@@ -26,7 +26,7 @@ use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::admin::UNREACHABLE;
+use crate::service::base::reports::UNREACHABLE;
 use crate::wire;
 
 /// The rows or entries in one page. Each can cost a read from the disk, and a page must end well within the default deadline.

@@ -103,7 +103,7 @@ impl Edge {
     ) -> Result<v1::BatchWriteReply, Failure> {
         // The items are routed and authorized with `names`, which must therefore know the keyspace.
         let mut target = wire::target(names, &request.keyspace)?;
-        target.default_level = self.kv.defaults.of(target.id);
+        target.default_level = self.default_levels().of(target.id);
         let units = check::check_batch(&request)?;
         let parse =
             |default_level| self.write_options(request.options.clone(), default_level, within);

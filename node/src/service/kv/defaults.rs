@@ -6,19 +6,10 @@ use hansa_proto::v1;
 
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::wire::Target;
 use crate::wire::request_ids::{has_attempt_number, is_after};
-use crate::wire::{self, Target};
 
 impl Edge {
-    /// Resolves a keyspace's name, and fills in its current default level.
-    pub(in crate::service) fn target(&self, keyspace: &str) -> Result<Target, Failure> {
-        let target = wire::target(&self.names(), keyspace)?;
-        Ok(Target {
-            default_level: self.kv.defaults.of(target.id),
-            ..target
-        })
-    }
-
     /// Rejects a retried write whose first attempt used the default level, unless that level is known for certain. Only the node
     /// that received the first attempt knows the level, and only if its default has not changed since.
     pub(super) fn check_default_unchanged(
@@ -38,7 +29,7 @@ impl Edge {
         let Some(id) = id.filter(|it| it.attempt > 0 && it.first_level == unnamed && !fixed) else {
             return Ok(());
         };
-        let since = self.kv.defaults.since(target.id);
+        let since = self.default_levels().since(target.id);
         if !has_attempt_number(id) && is_after(id, since) {
             return Ok(());
         }

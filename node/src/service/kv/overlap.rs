@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::limits::SCAN_ROWS_MAX;
+use hansa_consistency::request::Applied;
 use hansa_proto::v1;
 
 use super::TransportTimeout;
@@ -15,7 +16,6 @@ use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
 use crate::service::Edge;
 use crate::service::request::parts;
-use crate::service::streams::changes;
 use crate::wire;
 
 /// The elements of one set, in order.
@@ -90,7 +90,7 @@ impl Edge {
     async fn fill_buffer(&self, set: &mut Elements, deadline: Duration) -> Result<(), Failure> {
         while let Some(mut request) = set.next.take_if(|_| set.read.is_empty()) {
             let left = deadline.checked_sub(self.driver.monotonic());
-            let left = left.ok_or_else(changes::late)?;
+            let left = left.ok_or_else(|| Failure::late(Applied::No))?;
             let page = self.members(request.clone(), Some(left)).await?;
             (set.read, request.page_token) = (page.elements.into(), page.next_page_token);
             set.header = set.header.take().or(page.header);

@@ -97,17 +97,6 @@ impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Drop for Admission<E, P> {
 }
 
 impl Edge {
-    /// Fails if the node is stopping or *drained* (told by an operator to serve no clients). Checked when a request arrives, and by
-    /// waiting calls whenever that state changes.
-    pub(in crate::service) fn check_accepts_clients(&self) -> Result<(), Failure> {
-        let closed = [
-            (&self.requests.stopping, "stopping"),
-            (&self.requests.drained, "drained"),
-        ];
-        let closed = closed.iter().find(|it| it.0.load(Ordering::SeqCst));
-        closed.map_or(Ok(()), |it| Err(Failure::closed(it.1)))
-    }
-
     /// Records a request for data that a transport has rejected before decoding it, and returns its error. `keyspace` may be empty.
     pub(crate) fn reject_undecoded(
         &self,

@@ -9,7 +9,7 @@ use hansa_proto::v1;
 
 use crate::access::Who;
 use crate::service::Edge;
-use crate::service::admin::ReportParts;
+use crate::service::base::reports::ReportParts;
 use crate::settings::Names;
 
 /// The voters of each shard of a keyspace.

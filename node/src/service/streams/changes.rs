@@ -53,6 +53,7 @@ use crate::failure::Failure;
 use crate::feed::{Feed, FeedKind, Feeds};
 use crate::limits::{
     CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_REPLY_MARGIN,
+    GATHERED_CALLS_MAX,
 };
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
@@ -61,8 +62,9 @@ use crate::wire::ServedPage;
 /// The state that all change stream calls on one node share.
 pub(crate) struct ChangeStreams {
     feeds: Feeds,
-    neighbours: gather::Neighbours,
     calls: Semaphore,
+    /// Limits the calls that gather changes from other nodes concurrently.
+    gatherings: Semaphore,
     /// Limits the calls that read from the store concurrently.
     reads: Arc<Semaphore>,
     /// Notified when the node stops accepting clients.
@@ -73,8 +75,8 @@ impl Default for ChangeStreams {
     fn default() -> ChangeStreams {
         ChangeStreams {
             feeds: Feeds::default(),
-            neighbours: gather::Neighbours::default(),
             calls: Semaphore::new(CHANGES_CALLS_MAX),
+            gatherings: Semaphore::new(GATHERED_CALLS_MAX),
             reads: Arc::new(Semaphore::new(CHANGES_READS_MAX)),
             closing: Notify::new(),
         }

@@ -28,13 +28,14 @@ use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
 
 use self::quota::QUOTA_STALENESS;
-use super::{Merging, SavedRow, partly_applied, scan_first_row};
+use super::{Merging, SavedRow, scan_first_row};
 use crate::access::Principal;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::residency::permits;
 use crate::service::Edge;
+use crate::service::base::merge::partly_applied;
 use crate::wire::{self, Target};
 
 /// The name of the internal row, in shard 0, that records the progress of a restore into its keyspace.

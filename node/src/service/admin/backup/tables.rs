@@ -20,10 +20,11 @@ use hansa_proto::v1::RestoreCounts;
 use tokio::sync::Semaphore;
 
 use super::restore::SHARDS_AT_ONCE;
-use super::{Merging, SavedRow, partly_applied};
+use super::{Merging, SavedRow};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::base::merge::partly_applied;
 use crate::wire::Target;
 
 /// The kind of a row of the catalog.

@@ -26,7 +26,7 @@ use crate::access::grant::Verb;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::admin::backup::partly_applied;
+use crate::service::base::merge::partly_applied;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{ROWS_AT_ONCE, one_write};
 

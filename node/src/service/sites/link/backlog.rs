@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::site::{SiteWrite, Unsent, Written};
 use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Request};
 use tokio::time::{sleep, timeout};
@@ -17,7 +18,6 @@ use super::{LOCAL_WITHIN, Link};
 use crate::failure::Failure;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::service::Edge;
-use crate::service::streams::changes::late;
 
 /// How often the count is refreshed without a write.
 const COUNT_EVERY: Duration = Duration::from_secs(5);
@@ -95,7 +95,9 @@ impl Edge {
                 return Ok(reservation);
             }
             let left = request.deadline.saturating_sub(self.driver.monotonic());
-            timeout(left, counted).await.map_err(|_| late())?;
+            timeout(left, counted)
+                .await
+                .map_err(|_| Failure::late(Applied::No))?;
         }
     }
 
@@ -171,7 +173,7 @@ impl Edge {
             .await
             .ok()
             .flatten()
-            .ok_or_else(late)?;
+            .ok_or_else(|| Failure::late(Applied::No))?;
         let tip = tip.map_err(|it| Failure::from_refusal(self.names().cluster(), it))?;
         drop(tips);
         let read = tokio::task::spawn_blocking(move || tip.read_unsent(after, bytes)).await;

@@ -5,7 +5,6 @@
 //! is queried twice: first to learn whether it has changes, and then to read up to timestamps that all the nodes have reached.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{select_all, try_join_all};
@@ -19,9 +18,7 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_changes_reply::Outcome;
 use hansa_proto::v1::peer_client::PeerClient;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::transport::Channel;
 
 use super::wire::ReplyOptions;
 use super::{ChangesQuery, FeedRead, Start, StoreRead, late};
@@ -29,7 +26,6 @@ use crate::failure::Failure;
 use crate::limits::{
     GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
 };
-use crate::lock::lock;
 use crate::mutant::core_rules;
 use crate::service::Edge;
 use crate::wire::{ServedPage, decode_changes_error};
@@ -40,36 +36,6 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 
 /// The pause between two attempts during that wait.
 const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
-
-/// The connections to the peers to which this node has an established link, and the limit on concurrent calls that gather changes.
-pub(crate) struct Neighbours {
-    channels: Mutex<BTreeMap<NodeId, Channel>>,
-    calls: Semaphore,
-}
-
-impl Default for Neighbours {
-    fn default() -> Neighbours {
-        Neighbours {
-            channels: Mutex::default(),
-            calls: Semaphore::new(GATHERED_CALLS_MAX),
-        }
-    }
-}
-
-impl Neighbours {
-    /// Sets the connection of the link to a peer, or `None` if the link is down.
-    pub(crate) fn set(&self, peer: NodeId, channel: Option<Channel>) {
-        match channel {
-            Some(channel) => lock(&self.channels).insert(peer, channel),
-            None => lock(&self.channels).remove(&peer),
-        };
-    }
-
-    /// Returns the connection of the link to a peer, if the link is up.
-    pub(crate) fn get(&self, peer: NodeId) -> Option<Channel> {
-        lock(&self.channels).get(&peer).cloned()
-    }
-}
 
 /// A failure, and the node that caused it, if a single node did.
 type NodeFailure = (Option<NodeId>, Failure);
@@ -113,10 +79,6 @@ fn decisive(earlier: Failure, later: Failure) -> Failure {
 }
 
 impl Edge {
-    pub(crate) fn neighbours(&self) -> &Neighbours {
-        &self.streams.changes.neighbours
-    }
-
     /// Serves a request that failed at this node with the error `local`. If another node also fails, tries the remaining replicas of
     /// its shards.
     pub(super) async fn gather(
@@ -126,7 +88,7 @@ impl Edge {
         wanted: &ChangesQuery,
         local: Failure,
     ) -> Result<ServedPage, Failure> {
-        let _call = self.neighbours().calls.try_acquire().map_err(|_| {
+        let _call = self.streams.changes.gatherings.try_acquire().map_err(|_| {
             let why = format!(
                 "this node is already gathering changes from other nodes for the maximum of \
                  {GATHERED_CALLS_MAX} calls; retry later or send the request to another node"

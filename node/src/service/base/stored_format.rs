@@ -3,6 +3,7 @@
 //! A node with an empty store writes the oldest format until it hears from a peer (`greeting.rs`). It must not reject a request
 //! permanently or serve it with weaker guarantees for that reason, because the other nodes can probably serve the request.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hansa_consistency::configuration::FORMAT_5;
@@ -11,6 +12,7 @@ use hansa_consistency::unstable::Reason;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::greeting::Greeting;
 use crate::limits::MEET_WITHIN;
 use crate::service::Edge;
 
@@ -19,6 +21,16 @@ const UNKNOWN: &str = "this node cannot confirm that the cluster writes the stor
     nodes are running";
 
 impl Edge {
+    /// Returns the node's handshake state, or `None` if the peer port is not being served.
+    pub(crate) fn greeting(&self) -> Option<Arc<Greeting>> {
+        self.base.greeting.get().and_then(Weak::upgrade)
+    }
+
+    /// Sets the node's handshake state. Only the first call has an effect.
+    pub(crate) fn set_greeting(&self, greeting: &Arc<Greeting>) {
+        self.base.greeting.get_or_init(|| Arc::downgrade(greeting));
+    }
+
     /// Whether this node knows that the cluster writes format 5 or a newer one. If so, a request that is submitted afterward finds this
     /// node's core in that format. Use it to choose an encoding. To reject a request, use [`Edge::await_format`], because `false` can also
     /// mean that this node does not know the format.

@@ -1,5 +1,4 @@
-//! Reports keyspaces that lost their only voting replica: in the status, in errors, in a metric and in the log. Also rejects
-//! topology changes that would move such a keyspace.
+//! Reports keyspaces that lost their only voting replica: in the status, in errors, in a metric and in the log.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +6,11 @@ use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
-use crate::failure::Failure;
 use crate::service::Edge;
 use crate::settings::Names;
 
 /// Returns the steps that make a lost keyspace available again.
-fn advice(names: &Names, id: KeyspaceId) -> String {
+pub(in crate::service) fn advice(names: &Names, id: KeyspaceId) -> String {
     let name = names.keyspace_name(id);
     if names.dropped().any(|(dropped, _)| dropped == name) {
         return format!(
@@ -65,57 +63,9 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
     counts.into_iter().map(lost).collect()
 }
 
-/// Whether the change from `names` to `next` starts to move a shard of `keyspace` whose only voter is `node`.
-fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: KeyspaceId) -> bool {
-    // Reject nothing while rebalancing is in progress, because it must remain free to finish or to be rolled back.
-    if names.under_way().is_some() {
-        return false;
-    }
-    let (old, new) = (names.topology(), next.topology());
-    let is_moved = |shard: ShardId| {
-        let (voters, replicas) = (old.voters(shard), new.replicas(shard));
-        // If `replicas` is empty, the change permanently deletes (purges) the keyspace, which does not count as a move.
-        voters.nodes().eq([node])
-            && !replicas.is_empty()
-            && (replicas != old.replicas(shard) || new.voters(shard) != voters)
-    };
-    let count = old.keyspace(keyspace).map_or(0, |it| it.shards);
-    (0..count).any(|index| is_moved(ShardId { keyspace, index }))
-}
-
 impl Edge {
-    /// Rejects a change that would move a lost shard, because its rebalancing could never finish.
-    pub(in crate::service) fn reject_move_of_lost_keyspace(
-        &self,
-        names: &Names,
-        next: &Names,
-    ) -> Result<(), Failure> {
-        for (node, _) in names.members() {
-            let known = match node == self.node {
-                true => self.known(),
-                false => self.heard().of(node).unwrap_or_default(),
-            };
-            let moved = known
-                .lost_keyspaces
-                .iter()
-                .filter_map(|it| u16::try_from(*it).ok().map(KeyspaceId))
-                .filter(|it| *it != KeyspaceId::SYSTEM)
-                .find(|it| moves_lost_shard(names, next, node, *it));
-            if let Some(keyspace) = moved {
-                return Err(Failure::change_refused(format!(
-                    "this change would move shards of keyspace {}, which were lost with the data of \
-                     {}; nothing was changed. Resolve the loss first. {}",
-                    names.keyspace_name(keyspace),
-                    names.node_name(node),
-                    advice(names, keyspace)
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// The keyspaces that this node could not recover after a data loss.
-    pub(super) fn lost_keyspaces(&self) -> Vec<v1::LostKeyspace> {
+    pub(in crate::service) fn lost_keyspaces(&self) -> Vec<v1::LostKeyspace> {
         let shards = self.driver.unrecoverable_shards();
         describe(&self.names(), self.node, &shards)
     }
@@ -160,7 +110,7 @@ impl Edge {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Reuse, TopologySpec};
+    use crate::settings::TopologySpec;
 
     const FILE: &str = r#"cluster_id = "c"
         epoch = 1
@@ -195,31 +145,5 @@ mod tests {
         });
         let lost = describe(&names, NodeId(0), &shards);
         assert!(lost.iter().map(|it| &it.keyspace).eq(["drafts"]));
-    }
-
-    /// Whether a change is rejected after node `a` has lost the keyspace `drafts`.
-    fn is_rejected(set: &str, purge: &[String]) -> bool {
-        let file = TopologySpec::from_text("t".as_ref(), FILE).unwrap();
-        let values: Vec<String> = set.split(' ').map(str::to_owned).collect();
-        let (names, wanted) = (file.names().unwrap(), file.with_values(&values).unwrap());
-        let (next, _) = names
-            .applying(&wanted, purge, 0, &Reuse::default())
-            .unwrap();
-        moves_lost_shard(&names, &next, NodeId(0), KeyspaceId(1))
-    }
-
-    #[test]
-    fn only_changes_that_move_a_lost_shard_are_rejected() {
-        let joins = |region: &str| {
-            format!("nodes.z.region={region} nodes.z.peer_address=z:1 nodes.z.client_address=z:2")
-        };
-        assert!(is_rejected(&joins("eu"), &[]));
-        assert!(is_rejected("keyspaces.drafts.regions=eu,us", &[]));
-        assert!(!is_rejected(&joins("us"), &[]));
-        assert!(!is_rejected("keyspaces.drafts=none", &[]));
-        assert!(!is_rejected(
-            "keyspaces.drafts=none",
-            &["drafts".to_owned()]
-        ));
     }
 }
