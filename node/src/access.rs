@@ -7,7 +7,7 @@
 //!
 //! The cluster stores the rules in one linearizable row, and every node keeps a copy in its data directory. Authorization uses that copy,
 //! so it does not depend on other nodes, even after a restart in a region that is cut off. This file holds the copy.
-//! `service/security/rules.rs` keeps it current, and `service/request/gate.rs` enforces it. See `docs/operate/security.md` for the
+//! `service/security/rules.rs` keeps it current, and `service/security/gate.rs` enforces it. See `docs/operate/security.md` for the
 //! operator's view.
 //!
 //! # Reading order

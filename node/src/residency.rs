@@ -5,7 +5,7 @@
 //! | Path | Enforced by |
 //! | --- | --- |
 //! | Messages to and from peers | `Border`, in this file |
-//! | Replies to clients and operators | `Need::barred_by`, called from `service/request/gate.rs` |
+//! | Replies to clients and operators | `Need::barred_by`, called from `service/security/gate.rs` |
 //!
 //! No call can override the rule, and no other node can lift a restriction in a node's own topology file.
 //!

@@ -1,7 +1,7 @@
 //! Grants that cover only some fields of a value.
 //!
 //! A *field* is a field of a map, or a top-level member of a register that holds a JSON object. For each key, permission and level, a user
-//! has the union of the fields of all matching grants. A grant without `fields` covers all fields. `service/request/projection.rs`
+//! has the union of the fields of all matching grants. A grant without `fields` covers all fields. `service/kv/projection.rs`
 //! enforces the result.
 
 use std::collections::BTreeSet;

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::http::outgoing::charge_response;
 use crate::limits::MEMORY_WAIT_MAX;
 use crate::service::Edge;
-use crate::service::request::gate::{CALLS, DESCRIBE_SITE, JOIN};
+use crate::service::security::gate::{CALLS, DESCRIBE_SITE, JOIN};
 
 const PIPE: &str = "/hansa.v1.Kv/Pipe";
 

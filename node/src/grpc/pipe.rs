@@ -35,9 +35,9 @@ use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::service::Edge;
 use crate::service::kv::BatchCapacity;
+use crate::service::kv::parts::homes;
 use crate::service::request::closing::CloseSignal;
 use crate::service::request::command::Command;
-use crate::service::request::parts::homes;
 use crate::service::request::serve::RequestContext;
 use crate::settings::Names;
 

@@ -30,7 +30,7 @@ use crate::limits::{
 };
 use crate::service::Edge;
 use crate::service::request::arrival::{Arrival, BodyError, Encoding};
-use crate::service::request::gate::CALLS;
+use crate::service::security::gate::CALLS;
 
 /// The purpose of a route, which determines how the audit log records a rejected body. The router states it for each path.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -17,14 +17,18 @@
 //! 8. `kv/clear.rs`: deleting a whole partition key, set or map.
 //! 9. `kv/commands.rs`: converting a write of one row to a command.
 //! 10. `kv/batch_write.rs`: many independent writes in one request.
+//! 11. `kv/parts.rs`: routing keys with certain prefixes to separate keyspaces, called *parts*.
+//! 12. `kv/projection.rs`: the fields that a request may read and write.
 
-pub(super) mod batch_write;
+mod batch_write;
 pub(super) mod bundle;
 mod clear;
 mod commands;
 mod defaults;
 mod hot;
 mod overlap;
+pub(crate) mod parts;
+pub(super) mod projection;
 mod scan;
 mod wishes;
 
@@ -41,10 +45,10 @@ use hansa_proto::v1;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::hot::HotKeys;
+use self::parts::part_for;
 pub(super) use self::scan::index::QueriedIndex;
 use self::wishes::ServedRead;
 use super::Edge;
-use super::request::parts::part_for;
 use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::wire::{self, Options, Target};

@@ -10,41 +10,33 @@
 //!
 //! # Reading order
 //!
-//! 1. `request/serve.rs`: `Edge::serve`.
-//! 2. `request/needs.rs`: the permissions that a request for data needs.
-//! 3. `request/gate.rs`: the access and residency checks, and the permissions of all other calls.
-//! 4. `request/parts.rs`: routing keys with certain prefixes to separate keyspaces, called *parts*.
-//! 5. `request/repeated.rs`: retries that are not marked as retries.
-//! 6. `request/slow.rs`: the log of slow requests.
-//! 7. `request/closing.rs`: ending long-lived streams at shutdown.
-//! 8. `request/current.rs`: the current value in the error of a failed compare-and-set.
-//! 9. `request/projection.rs`: limiting requests and replies to some fields.
-//! 10. `request/long.rs`: calls that are authorized again before their reply.
-//! 11. `request/batch.rs`: the items of a batch write, which are also authorized one by one.
-//! 12. `request/outdated.rs`: unknown keyspaces on a node whose topology may be outdated.
-//! 13. `request/endpoint.rs`: the same steps for the DynamoDB endpoint.
-//! 14. `request/command.rs`, `request/description.rs`: the kind of a request, and its level, keyspaces and options.
-//! 15. `request/admission.rs`: the guard that counts a request and records its outcome, for all APIs.
-//! 16. `request/dispatch.rs`: the call of each command's handler.
-//! 17. `request/memory.rs`: reads whose results do not fit into the memory budget.
-//! 18. `request/arrival.rs`: receiving the body of a request, for all APIs.
+//! 1. `request/serve.rs`: `Edge::serve`. Its permission checks are in `security/needs.rs` and `security/gate.rs`.
+//! 2. `request/repeated.rs`: retries that are not marked as retries.
+//! 3. `request/slow.rs`: the log of slow requests.
+//! 4. `request/closing.rs`: ending long-lived streams at shutdown.
+//! 5. `request/current.rs`: the current value in the error of a failed compare-and-set.
+//! 6. `request/projection.rs`: limiting requests and replies to some fields.
+//! 7. `request/long.rs`: calls that are authorized again before their reply.
+//! 8. `request/outdated.rs`: unknown keyspaces on a node whose topology may be outdated.
+//! 9. `request/endpoint.rs`: the same steps for the DynamoDB endpoint.
+//! 10. `request/command.rs`, `request/description.rs`: the kind of a request, and its level, keyspaces and options.
+//! 11. `request/admission.rs`: the guard that counts a request and records its outcome, for all APIs.
+//! 12. `request/dispatch.rs`: the call of each command's handler.
+//! 13. `request/memory.rs`: reads whose results do not fit into the memory budget.
+//! 14. `request/arrival.rs`: receiving the body of a request, for all APIs.
 
 mod admission;
 pub(crate) mod arrival;
-mod batch;
 pub(crate) mod closing;
 pub(crate) mod command;
 mod current;
 mod description;
 mod dispatch;
 pub(crate) mod endpoint;
-pub(crate) mod gate;
 mod long;
 mod memory;
-mod needs;
 mod outdated;
-pub(crate) mod parts;
-pub(super) mod projection;
+mod projection;
 mod regional;
 mod repeated;
 pub(crate) mod serve;
@@ -59,6 +51,7 @@ use self::closing::Streams;
 use self::endpoint::Tables;
 use self::slow::SlowLog;
 use super::Edge;
+use super::security::needs;
 use crate::access::Principal;
 use crate::failure::Failure;
 use crate::traces::Traces;

@@ -10,18 +10,22 @@
 //!
 //! # Reading order
 //!
-//! 1. `security/documents.rs`: versioned cluster-wide settings that every node polls and caches.
-//! 2. `security/rules.rs`: reading, changing and refreshing the access rules.
-//! 3. `security/audited.rs`: the events that go into the audit log.
-//! 4. `security/heard.rs`: the state that peers report, such as the version of their access rules.
-//! 5. `security/encrypted.rs`: encryption per data subject.
-//! 6. `security/erase.rs`: erasure of a data subject.
+//! 1. `security/needs.rs`: the permissions that a request for data needs.
+//! 2. `security/gate.rs`: the access and residency checks, and the permissions of all other calls.
+//! 3. `security/documents.rs`: versioned cluster-wide settings that every node polls and caches.
+//! 4. `security/rules.rs`: reading, changing and refreshing the access rules.
+//! 5. `security/audited.rs`: the events that go into the audit log.
+//! 6. `security/heard.rs`: the state that peers report, such as the version of their access rules.
+//! 7. `security/encrypted.rs`: encryption per data subject.
+//! 8. `security/erase.rs`: erasure of a data subject.
 
 pub(super) mod audited;
 pub(super) mod documents;
 pub(super) mod encrypted;
 mod erase;
+pub(crate) mod gate;
 mod heard;
+pub(super) mod needs;
 mod rules;
 
 use std::path::Path;

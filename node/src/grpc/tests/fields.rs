@@ -19,7 +19,7 @@ use super::*;
 use crate::access::rules::Rules;
 use crate::cipher::hex;
 use crate::json::Messages;
-use crate::service::request::gate::CALLS;
+use crate::service::security::gate::CALLS;
 
 const MARKER: &str = "MARKER";
 const DENIED: &str = "ACCESS_DENIED";

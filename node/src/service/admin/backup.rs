@@ -19,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use hansa_backup::page::PageBuilder;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::{DecodeError, Encode as _};
-use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
+use hansa_consistency::key::{ClusterId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::port::{Damaged, Family};
@@ -38,7 +38,6 @@ use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::Principal;
-use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::BACKUP_PAGE_WITHIN;
@@ -199,23 +198,6 @@ impl Edge {
             self.merge_page(request, within),
         )
         .await
-    }
-
-    /// Resolves a keyspace, and checks that the caller may read and merge its pages. A keyspace that holds the encryption keys of data
-    /// subjects (`subjects.rs`) also requires the `erase` permission. A subject's data is erased by destroying its key, so access to the
-    /// keys lets the caller undo or cause erasures.
-    pub(in crate::service) fn may_back_up(
-        &self,
-        principal: &Principal,
-        did: &'static str,
-        keyspace: &str,
-    ) -> Result<KeyspaceId, Failure> {
-        let id = self.target(keyspace)?.id;
-        self.require(principal, did, Need::to(Verb::Backup).of(id, b""))?;
-        if self.names().holds_keys(id) {
-            self.require(principal, did, Need::to(Verb::Erase).of(id, b""))?;
-        }
-        Ok(id)
     }
 
     /// Reads one shard on a separate thread, as fast as the client consumes the pages.

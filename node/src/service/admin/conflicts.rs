@@ -25,7 +25,7 @@ use crate::driver::BudgetPart;
 use crate::failure::Failure;
 use crate::limits::{MEMORY_WAIT_MAX, PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
 use crate::service::Edge;
-use crate::service::request::projection::object;
+use crate::service::kv::projection::object;
 use crate::store::{StoreError, View};
 use crate::wire;
 

@@ -7,12 +7,14 @@
 //!
 //! 1. This file: from items to requests of the core.
 //! 2. `batch_write/check.rs`: the rules for a whole batch.
-//! 3. `batch_write/admission.rs`: the limits on concurrent batches.
-//! 4. `batch_write/sharing.rs`: sending the puts to one shard together.
-//! 5. `batch_write/reply.rs`: combining the outcomes.
+//! 3. `batch_write/permissions.rs`: authorizing each item.
+//! 4. `batch_write/admission.rs`: the limits on concurrent batches.
+//! 5. `batch_write/sharing.rs`: sending the puts to one shard together.
+//! 6. `batch_write/reply.rs`: combining the outcomes.
 
 mod admission;
 mod check;
+mod permissions;
 mod reply;
 mod sharing;
 
@@ -37,7 +39,7 @@ use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::service::Edge;
-use crate::service::request::parts::part_for;
+use crate::service::kv::parts::part_for;
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::settings::Names;
 use crate::wire::{self, Options, Target};
@@ -47,7 +49,7 @@ const NO_TIME_LEFT: &str = "preparing the batch left no time for this write, so 
 
 /// The parts of a write's result that the caller may see.
 #[derive(Clone, Copy)]
-pub(in crate::service) struct Visible {
+struct Visible {
     pub(in crate::service) etag: bool,
     pub(in crate::service) total: bool,
 }
@@ -202,13 +204,13 @@ impl Edge {
         });
         // The later steps take the keyspace from `target`, so its name is not copied.
         let write = single_request(String::new(), item);
-        let mut write = write.map_err(|(field, message)| Failure::invalid(field, message))?;
+        let write = write.map_err(|(field, message)| Failure::invalid(field, message))?;
         let visible = self.permit_batch_item(
             batch.principal,
             batch.names,
             target.id,
             options.level,
-            &mut write,
+            &write,
         )?;
         Ok(Item {
             target,

@@ -15,7 +15,7 @@ use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
 use crate::service::Edge;
-use crate::service::request::parts;
+use crate::service::kv::parts;
 use crate::wire;
 
 /// The elements of one set, in order.

@@ -37,7 +37,7 @@ use super::bundle;
 use crate::failure::Failure;
 use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PIPE_REPLY_BYTES};
 use crate::service::Edge;
-use crate::service::request::projection::{Projection, common_prefix};
+use crate::service::kv::projection::{Projection, common_prefix};
 use crate::wire::{self, Options, Target};
 
 /// The number of rows in the first read of a page that lists partition keys. Later reads adapt to the size of the partitions.

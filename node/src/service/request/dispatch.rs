@@ -13,13 +13,13 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
-use super::projection::Projection;
 use super::repeated;
 use super::serve::{Call, spend};
 use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
+use crate::service::kv::projection::Projection;
 use crate::wire;
 
 impl Edge {

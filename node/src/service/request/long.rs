@@ -2,17 +2,19 @@
 //! reply is sent.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::needs::each_need;
-use super::projection::Projection;
 use super::serve::{Call, spend};
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::kv::projection::Projection;
 use crate::wire;
 
 impl Edge {
@@ -95,5 +97,31 @@ impl Edge {
                 return Ok(Reply::Pull(page));
             }
         }
+    }
+
+    /// Decrypts the deliveries of a pull.
+    async fn decrypt_pull(
+        &self,
+        id: KeyspaceId,
+        request: &v1::PullRequest,
+        page: &mut v1::PullReply,
+        deadline: Duration,
+    ) -> Result<(), Failure> {
+        let unsent = self.unsent(request, page);
+        let changes = page
+            .deliveries
+            .iter_mut()
+            .filter_map(|it| it.change.as_mut());
+        let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
+        // Count the pull as a delivery attempt for its changes, even if a value is damaged. Otherwise the consumer would
+        // redeliver the damaged change at once, and every later pull would fail.
+        if outcome
+            .as_ref()
+            .err()
+            .is_none_or(|it| it.has_reason(Reason::Damaged))
+        {
+            unsent.keep();
+        }
+        outcome
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
@@ -19,12 +18,12 @@ use super::description::{Description, level_name};
 use super::memory::ChargedRead;
 use super::needs::{each_need, grant_level};
 use super::slow::FinishedRequest;
-use super::{parts, regional, repeated};
+use super::{regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout};
+use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout, parts};
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
 use crate::settings::Names;
@@ -194,20 +193,6 @@ impl Edge {
             }
         }
         regional::check_retry(names, self.region(), request.options.as_ref())
-    }
-
-    /// Whether the reply to an update must omit the total, because the caller may not read the row.
-    pub(super) fn hides_total(
-        &self,
-        principal: &Principal,
-        id: Option<KeyspaceId>,
-        body: &RequestBody,
-    ) -> bool {
-        let (RequestBody::Update(update), Some(id)) = (body, id) else {
-            return false;
-        };
-        self.permit(principal, Need::to(Verb::Get).of(id, &update.key))
-            .is_err()
     }
 
     /// Runs a request if the node serves clients, and records its outcome.

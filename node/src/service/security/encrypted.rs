@@ -273,32 +273,6 @@ impl Edge {
         Ok(())
     }
 
-    /// Decrypts the deliveries of a pull.
-    pub(in crate::service) async fn decrypt_pull(
-        &self,
-        id: KeyspaceId,
-        request: &v1::PullRequest,
-        page: &mut v1::PullReply,
-        deadline: Duration,
-    ) -> Result<(), Failure> {
-        let unsent = self.unsent(request, page);
-        let changes = page
-            .deliveries
-            .iter_mut()
-            .filter_map(|it| it.change.as_mut());
-        let outcome = self.decrypt_changes(id, changes.collect(), deadline).await;
-        // Count the pull as a delivery attempt for its changes, even if a value is damaged. Otherwise the consumer would
-        // redeliver the damaged change at once, and every later pull would fail.
-        if outcome
-            .as_ref()
-            .err()
-            .is_none_or(|it| it.has_reason(Reason::Damaged))
-        {
-            unsent.keep();
-        }
-        outcome
-    }
-
     /// Decrypts scanned rows, and removes the rows of erased subjects.
     pub(in crate::service) async fn decrypt_rows(
         &self,
@@ -322,7 +296,7 @@ impl Edge {
         Ok(())
     }
 
-    async fn decrypt_changes(
+    pub(in crate::service) async fn decrypt_changes(
         &self,
         id: KeyspaceId,
         mut changes: Vec<&mut v1::Change>,

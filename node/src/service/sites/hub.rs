@@ -35,7 +35,7 @@ use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::request::parts::part_for;
+use crate::service::kv::parts::part_for;
 use crate::wire::{self, Target};
 
 /// How often each node refreshes the metrics and the reports of the sites.

@@ -49,7 +49,7 @@ use crate::limits::{
 };
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
-use crate::service::request::parts;
+use crate::service::kv::parts;
 use crate::wire;
 
 /// The partition key of all consumers in [`KeyspaceId::SYSTEM`]; their names are the sort keys.

@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::limits::BATCH_REPLY_BYTES_MAX;
 use crate::service::Edge;
 use crate::service::kv::TransportTimeout;
-use crate::service::request::projection::{Projection, object};
+use crate::service::kv::projection::{Projection, object};
 use crate::service::security::encrypted::check_encryptable;
 use crate::settings::Names;
 use crate::wire;

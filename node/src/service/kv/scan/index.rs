@@ -15,7 +15,7 @@ use hansa_proto::v1::RangeSelect;
 use super::range::{Extent, Query, UNBOUNDED, bounds};
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::request::projection::Projection;
+use crate::service::kv::projection::Projection;
 use crate::settings::Names;
 use crate::wire::{self, Target};
 

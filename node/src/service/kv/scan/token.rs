@@ -7,7 +7,7 @@
 //!
 //! The token of an index query has a position in the index instead of a storage key.
 //!
-//! Tokens that start with `02` belong to scans of a keyspace that stores some key prefixes in separate keyspaces (`request/parts.rs`).
+//! Tokens that start with `02` belong to scans of a keyspace that stores some key prefixes in separate keyspaces (`kv/parts.rs`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 

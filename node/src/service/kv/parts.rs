@@ -80,7 +80,10 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
 
 /// Replaces the keyspace in a request with the part that stores its key. Batches and overlaps route each key themselves, and
 /// index queries use `Edge::route_index_query`.
-pub(super) fn route(names: &Names, body: &mut RequestBody) -> Result<Option<PartCursor>, Failure> {
+pub(in crate::service) fn route(
+    names: &Names,
+    body: &mut RequestBody,
+) -> Result<Option<PartCursor>, Failure> {
     let (keyspace, key) = match body {
         RequestBody::Scan(it) if it.key.is_empty() => return route_scan(names, it),
         RequestBody::Changes(it) if it.key.is_empty() => {
@@ -187,7 +190,7 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
 
 impl Edge {
     /// Routes an index query, and returns the index of the part that it reads.
-    pub(super) fn route_index_query(
+    pub(in crate::service) fn route_index_query(
         &self,
         names: &Names,
         query: &mut v1::QueryIndexRequest,
@@ -254,7 +257,7 @@ fn route_page(names: &Names, all: &[KeyspaceId], paged: Paged<'_>) -> Result<Par
 
 impl PartCursor {
     /// Converts a page of one part into a page of the whole scan.
-    pub(super) fn continue_scan(self, page: &mut v1::ScanReply) {
+    pub(in crate::service) fn continue_scan(self, page: &mut v1::ScanReply) {
         let returned = page.count.unwrap_or(page.rows.len() as u64);
         page.next_page_token = self.next_token(&page.next_page_token, returned);
         page.position_applied |= self.has_start;
@@ -265,7 +268,7 @@ impl PartCursor {
     }
 
     /// Converts a page of one part into a page of the whole index query.
-    pub(super) fn continue_query(self, page: &mut v1::QueryIndexReply) {
+    pub(in crate::service) fn continue_query(self, page: &mut v1::QueryIndexReply) {
         let returned = page.count.unwrap_or(page.rows.len() as u64);
         page.next_page_token = self.next_token(&page.next_page_token, returned);
     }

@@ -9,7 +9,7 @@ use super::{OPTION, Projection, Reported, object, project_content};
 use crate::access::fields::Fields;
 use crate::access::grant::Verb;
 use crate::failure::Failure;
-use crate::service::request::needs::item_verbs;
+use crate::service::security::needs::item_verbs;
 
 impl<'a> Projection<'a> {
     /// The projection of one item. `RequestOptions.fields` applies only to items with `read`.

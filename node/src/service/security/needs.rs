@@ -1,6 +1,6 @@
 //! Breaks a request for data down into *needs*: the permissions that it requires on specific rows. A request that
 //! exceeds the caller's grants is rejected as a whole, and never answered in part. The exception is a batch write,
-//! which needs only one permitted item here, because `batch.rs` checks each item.
+//! which needs only one permitted item here, because `kv/batch_write/permissions.rs` checks each item.
 
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
@@ -21,7 +21,7 @@ use crate::settings::Names;
 /// ranked consistency preferences. Keys after the first `BATCH_KEYS_MAX` and preferences after the first `WISHES_MAX` are ignored,
 /// because a request with that many is rejected anyway. `unnamed_keys` supplies the keys of a pull, an acknowledgment or an index
 /// query, which do not name them.
-pub(super) fn each_need(
+pub(in crate::service) fn each_need(
     names: &Names,
     id: Option<KeyspaceId>,
     body: &RequestBody,
@@ -89,7 +89,7 @@ fn each_item_need(
 }
 
 /// The permissions that an item of a transaction requires. There is at least one. A condition or an `add` reveals the current value.
-pub(super) fn item_verbs(item: &v1::TransactItem) -> impl Iterator<Item = Verb> {
+pub(in crate::service) fn item_verbs(item: &v1::TransactItem) -> impl Iterator<Item = Verb> {
     use v1::transact_item::Change::{Add, Delete, Put};
     let reads = item.read || item.expect.is_some() || matches!(item.change, None | Some(Add(_)));
     let write = item.change.as_ref().map(|change| match change {
@@ -101,7 +101,7 @@ pub(super) fn item_verbs(item: &v1::TransactItem) -> impl Iterator<Item = Verb> 
 
 /// The level that a grant must cover. It is `None` if the request has ranked preferences, whose levels are checked separately, or is
 /// rejected later.
-pub(super) fn grant_level(level: v1::Level) -> Option<GrantLevel> {
+pub(in crate::service) fn grant_level(level: v1::Level) -> Option<GrantLevel> {
     match level {
         v1::Level::Eventual | v1::Level::Bounded | v1::Level::Stable => Some(GrantLevel::Eventual),
         v1::Level::Session => Some(GrantLevel::Session),
@@ -111,7 +111,7 @@ pub(super) fn grant_level(level: v1::Level) -> Option<GrantLevel> {
 }
 
 /// The levels at which a request needs its permissions. There is at least one item.
-pub(super) fn levels(
+pub(in crate::service) fn levels(
     level: v1::Level,
     wishes: &[v1::Wish],
 ) -> impl Iterator<Item = Option<GrantLevel>> {

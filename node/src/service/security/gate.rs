@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use hansa_consistency::key::KeyspaceId;
+use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::timeout;
 
 use crate::access::fields::Fields;
@@ -121,7 +123,7 @@ impl Edge {
     }
 
     /// Like `permit`, for a request that already has the topology.
-    pub(super) fn permit_in(
+    pub(in crate::service) fn permit_in(
         &self,
         names: &Names,
         principal: &Principal,
@@ -185,6 +187,37 @@ impl Edge {
             Some((id, ..)) => principal.fields(&names, Need::to(Verb::Get).of(id, key)),
             None => Fields::Only(BTreeSet::new()),
         }
+    }
+
+    /// Resolves a keyspace, and checks that the caller may read and merge its pages. A keyspace that holds the encryption keys of data
+    /// subjects (`subjects.rs`) also requires the `erase` permission. A subject's data is erased by destroying its key, so access to the
+    /// keys lets the caller undo or cause erasures.
+    pub(in crate::service) fn may_back_up(
+        &self,
+        principal: &Principal,
+        did: &'static str,
+        keyspace: &str,
+    ) -> Result<KeyspaceId, Failure> {
+        let id = self.target(keyspace)?.id;
+        self.require(principal, did, Need::to(Verb::Backup).of(id, b""))?;
+        if self.names().holds_keys(id) {
+            self.require(principal, did, Need::to(Verb::Erase).of(id, b""))?;
+        }
+        Ok(id)
+    }
+
+    /// Whether the reply to an update must omit the total, because the caller may not read the row.
+    pub(in crate::service) fn hides_total(
+        &self,
+        principal: &Principal,
+        id: Option<KeyspaceId>,
+        body: &RequestBody,
+    ) -> bool {
+        let (RequestBody::Update(update), Some(id)) = (body, id) else {
+            return false;
+        };
+        self.permit(principal, Need::to(Verb::Get).of(id, &update.key))
+            .is_err()
     }
 }
 
