@@ -29,6 +29,7 @@ pub(crate) mod admin;
 pub(crate) mod base;
 mod indexes;
 pub(crate) mod kv;
+mod proposals;
 pub(crate) mod request;
 mod restores;
 pub(crate) mod security;
@@ -55,6 +56,7 @@ use self::admin::health::NotServing;
 use self::base::BaseState;
 use self::indexes::{IndexState, checked_row};
 use self::kv::KvState;
+use self::proposals::ProposalState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
 use self::sites::{Link, SiteFindings};
@@ -89,6 +91,7 @@ pub struct Edge {
     streams: StreamState,
     security: SecurityState,
     admin: AdminState,
+    proposals: ProposalState,
     topology: TopologyState,
     transactions: TransactionState,
     indexes: IndexState,
@@ -150,6 +153,7 @@ impl Edge {
             streams: StreamState::default(),
             security,
             admin,
+            proposals: ProposalState::default(),
             topology: TopologyState::default(),
             transactions: TransactionState::default(),
             indexes: IndexState::default(),

@@ -9,7 +9,7 @@
 //! # Reading order
 //!
 //! 1. `indexes/catalog.rs`: the definitions and their limits.
-//! 2. This file: applying the catalog, and creating and dropping indexes. `topology/indexes.rs` proposes the changes.
+//! 2. This file: applying the catalog, and creating and dropping indexes. `indexes/changing.rs` proposes the changes.
 //! 3. `indexes/progress.rs`: listing indexes with each node's progress.
 //! 4. `indexes/verify.rs`: comparing entries with rows on all nodes.
 //! 5. `indexes/unique.rs`: unique indexes.
@@ -19,7 +19,8 @@
 //! 9. `indexes/barriers.rs`: waiting for the writes from before a unique index or a change to `strong_only`.
 
 mod barriers;
-mod catalog;
+pub(super) mod catalog;
+mod changing;
 mod endpoint;
 mod outdated;
 mod progress;
@@ -41,14 +42,14 @@ use hansa_proto::v1::indexes_request::Action;
 use tokio::time::{Instant, timeout_at};
 
 pub(super) use self::catalog::Catalog;
+use self::catalog::restores::RestoreRecords;
 use self::catalog::{Definition, check_name, with_parts};
 use self::unique::UniqueState;
 pub(super) use self::unique::checked_row;
 use self::verify::Cursors;
 use self::withheld::WithheldState;
 use super::Edge;
-use super::restores::RestoreRecords;
-use super::topology::undecided;
+use super::proposals::undecided;
 use crate::access::Principal;
 use crate::failure::Failure;
 use crate::wire;

@@ -9,7 +9,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `restores/records.rs`: the stored records.
+//! 1. `indexes/catalog/restores.rs`: the stored records.
 //! 2. This file: changing and reporting them.
 //! 3. `restores/cursors.rs`: change streams and consumers.
 //! 4. `restores/sessions.rs`: session tokens.
@@ -17,7 +17,6 @@
 
 mod cursors;
 mod losses;
-mod records;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,19 +26,15 @@ use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 
-use self::records::RestoreRecord;
-pub(super) use self::records::RestoreRecords;
 use super::Edge;
 use super::indexes::Catalog;
+use super::indexes::catalog::restores::{RESUMED, RestoreRecord};
 use crate::access::Principal;
 use crate::audit::timestamp;
 use crate::failure::Failure;
 
 /// The longest name of a predecessor's cluster or keyspace, in bytes. It bounds the size of the configuration.
 const PREDECESSOR_NAME_BYTES_MAX: usize = 255;
-
-/// The ID that `hansa site resume` records. No rows were restored.
-const RESUMED: u64 = 0;
 
 impl Edge {
     /// The recorded restore of a keyspace. Each part of a keyspace has its own record.

@@ -1,31 +1,25 @@
-//! Handlers that change the cluster's configuration: its topology, the keyspaces' default consistency levels and indexes, and the evictions
-//! of regions that are down for a long time.
+//! Handlers that change the cluster's configuration: its topology, the keyspaces' default consistency levels, and the evictions of regions
+//! that are down for a long time.
 //!
 //! The *topology* lists the regions, nodes and keyspaces. The *configuration* is the versioned metadata that all nodes agree on, and it
 //! contains the topology. The *core* (the crate `hansa-consistency`) runs the consensus on each version (`docs/internals/membership.md`),
 //! `settings/topology/apply.rs` computes and validates the next topology, and `configuration.rs` applies each decided version to the node.
-//! This directory turns operator requests into proposals.
+//! This directory turns operator requests into proposals, which `proposals.rs` submits.
 //!
 //! This file serves `Cluster.ApplyTopology`. It derives the next topology from the newest version and proposes it. If
 //! another change is decided first, it starts again from that version. A node proposes only one change at a time.
 //!
 //! # Reading order
 //!
-//! 1. `topology/deciding.rs`: proposing a change and waiting for the decision.
-//! 2. This file: topology changes.
-//! 3. `topology/joining.rs`: nodes that wait to join.
-//! 4. `topology/eviction.rs`: evicting a region.
-//! 5. `topology/defaults.rs`: setting default levels.
-//! 6. `topology/format1.rs`: default levels in a cluster that has no configuration yet.
-//! 7. `topology/indexes.rs`: changing the definitions of indexes.
-//! 8. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
-//! 9. `topology/lost.rs`: changes that would move a lost keyspace.
+//! 1. This file: topology changes.
+//! 2. `topology/joining.rs`: nodes that wait to join.
+//! 3. `topology/eviction.rs`: evicting a region.
+//! 4. `topology/defaults.rs`: setting default levels.
+//! 5. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
+//! 6. `topology/lost.rs`: changes that would move a lost keyspace.
 
-mod deciding;
 mod defaults;
 mod eviction;
-mod format1;
-mod indexes;
 mod joining;
 mod lost;
 mod offer;
@@ -44,10 +38,10 @@ use hansa_proto::v1;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-pub(super) use self::deciding::undecided;
 use self::joining::JoiningNodes;
 pub(crate) use self::offer::Offer;
 use super::Edge;
+use super::proposals::undecided;
 use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
@@ -61,10 +55,6 @@ use crate::settings::{
 /// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
 #[derive(Default)]
 pub(super) struct TopologyState {
-    /// The newest configuration whose topology, default levels and indexes this node has applied.
-    configuration: watch::Sender<Option<Arc<Configuration>>>,
-    /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
-    change_turn: tokio::sync::Mutex<()>,
     /// Held while a change is planned, because the memory budget does not cover a parsed topology file.
     plan_turn: Arc<tokio::sync::Mutex<()>>,
     /// A peer's configuration with which this node may have to restart.
@@ -316,6 +306,14 @@ pub(crate) fn absent(names: &Names) -> Vec<String> {
 }
 
 impl Edge {
+    /// Puts a newer configuration into effect on this node, including its default consistency levels and indexes. The caller must already
+    /// have switched the node to that configuration's topology.
+    pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
+        self.take_decided_levels(&newest).await;
+        self.apply_catalog(&newest);
+        self.publish_configuration(newest);
+    }
+
     pub(super) fn joining(&self) -> &JoiningNodes {
         &self.topology.joining
     }

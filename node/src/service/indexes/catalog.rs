@@ -6,6 +6,7 @@
 
 mod consent;
 mod requirements;
+pub(in crate::service) mod restores;
 mod unique;
 
 use std::collections::BTreeMap;
@@ -21,11 +22,11 @@ use hansa_consistency::unstable::index::{
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
+use self::restores::RestoreRecords;
 pub(super) use self::unique::Uniqueness;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::{CATALOG_BYTES_MAX, NAME_BYTES_MAX};
-use crate::service::restores::RestoreRecords;
 use crate::settings::Names;
 
 /// The indexes of all keyspaces.

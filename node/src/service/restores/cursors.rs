@@ -11,10 +11,10 @@ use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::session::TokenError;
 use hansa_consistency::unstable::Reason;
 
-use super::records::Predecessor;
-use super::{RESUMED, restored_time, stopped_restore_advice};
+use super::{restored_time, stopped_restore_advice};
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::indexes::catalog::restores::{Predecessor, RESUMED};
 
 impl Edge {
     /// The failure for a cursor that could not be decoded for `keyspace`.

@@ -12,10 +12,10 @@ use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::session::{Context, SessionToken, TokenError};
 use hansa_consistency::unstable::{Reason, Refusal};
 
-use super::records::{Predecessor, RestoreRecords};
-use super::{RESUMED, restored_time};
+use super::restored_time;
 use crate::failure::Failure;
 use crate::service::Edge;
+use crate::service::indexes::catalog::restores::{Predecessor, RESUMED, RestoreRecords};
 use crate::settings::Names;
 
 impl Edge {

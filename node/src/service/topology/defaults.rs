@@ -1,7 +1,7 @@
 //! `Admin.SetDefaultLevel`: stores the keyspaces' default consistency levels in the cluster configuration, and applies them. The
 //! *configuration* is the versioned metadata that all nodes agree on. A cluster has none until all nodes read version 2 of the on-disk
 //! format (*stored format 2*). Until then, the levels are stored in a *register* instead: one row that is written at level strong
-//! (`format1.rs`).
+//! (`proposals/format1.rs`).
 
 use std::sync::Arc;
 
@@ -10,13 +10,14 @@ use hansa_consistency::request::Level;
 use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 
-use super::deciding::undecided;
 use crate::access::Principal;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
 use crate::service::Edge;
 use crate::service::indexes::Catalog;
+use crate::service::proposals::levels::levels_in;
+use crate::service::proposals::undecided;
 use crate::settings::level_from;
 use crate::wire::Target;
 
@@ -96,23 +97,6 @@ impl Edge {
         }
     }
 
-    /// The default levels on which a change of the configuration `known` must be based.
-    pub(super) async fn newest_levels(
-        self: &Arc<Edge>,
-        known: Option<&Configuration>,
-    ) -> Result<Chosen, Failure> {
-        let decided = match known.and_then(levels_in) {
-            Some(decided) => decided?,
-            None => self.levels_of_format_1().await?,
-        };
-        // This node may have read newer levels from the register before it learned of the first configuration.
-        let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
-        Ok(match own.version > decided.version {
-            true => own,
-            false => decided,
-        })
-    }
-
     /// Applies the default levels of a configuration, unless the node knows newer ones.
     pub(super) async fn take_decided_levels(self: &Arc<Edge>, version: &Configuration) {
         match levels_in(version) {
@@ -148,13 +132,6 @@ impl Edge {
             }
         }
     }
-}
-
-/// The default levels in a configuration, if it has any.
-fn levels_in(version: &Configuration) -> Option<Result<Chosen, Failure>> {
-    let unread = |why| Failure::internal(format!("cannot decode the default levels: {why}"));
-    let levels = &version.default_levels;
-    (!levels.is_empty()).then(|| Chosen::from_bytes(levels).map_err(unread))
 }
 
 /// Parses the level in a request. `None` restores the default from the topology file.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use hansa_consistency::configuration::{Change, FORMAT_4};
 
+use super::Catalog;
 use crate::failure::Failure;
 use crate::service::Edge;
-use crate::service::indexes::Catalog;
 
 impl Edge {
     /// Proposes the result of `edit` until it is in effect on this node. `edit` returns whether it has changed the catalog, and so does

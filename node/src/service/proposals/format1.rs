@@ -46,7 +46,7 @@ impl Document for Chosen {
 impl Edge {
     /// Polls the register until a configuration contains the default levels.
     pub(in crate::service) async fn poll_levels_of_format_1(self: Arc<Edge>) {
-        let mut versions = self.topology.configuration.subscribe();
+        let mut versions = self.watch_configuration();
         let has_them = |it: &Option<Arc<Configuration>>| {
             it.as_ref().is_some_and(|it| !it.default_levels.is_empty())
         };

@@ -2,7 +2,15 @@
 //! and waits at most [`APPLY_WITHIN`].
 //!
 //! The *configuration* is the versioned cluster metadata, such as the topology, that all nodes agree on. The *core* (the crate
-//! `hansa-consistency`) runs the consensus on each version.
+//! `hansa-consistency`) runs the consensus on each version. `indexes/` and `topology/` build the changes.
+//!
+//! Indexes and default levels share one field of the configuration, so a change of either must know the newest levels:
+//!
+//! - `proposals/levels.rs`: reading the default levels.
+//! - `proposals/format1.rs`: default levels in a cluster that has no configuration yet.
+
+mod format1;
+pub(super) mod levels;
 
 use std::sync::Arc;
 
@@ -10,13 +18,22 @@ use hansa_backup::predecessor::FIRST_CONFIGURATION;
 use hansa_consistency::configuration::{Change, Configuration, FORMAT_CONFIGURED, Proposal};
 use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::Reason;
-use tokio::sync::{MutexGuard, watch};
+use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
 use crate::limits::APPLY_WITHIN;
 use crate::service::Edge;
 use crate::settings::Names;
+
+/// The part of an [`Edge`] that tracks the configuration and orders its changes.
+#[derive(Default)]
+pub(super) struct ProposalState {
+    /// The newest configuration whose topology, default levels and indexes this node has applied.
+    configuration: watch::Sender<Option<Arc<Configuration>>>,
+    /// Held while a configuration change is proposed, because the core accepts one proposal at a time.
+    change_turn: Mutex<()>,
+}
 
 /// The exclusive right to propose configuration changes on this node.
 pub(crate) struct ChangeTurn<'a> {
@@ -60,20 +77,17 @@ impl ChangeTurn<'_> {
 impl Edge {
     /// The configuration that is in effect on this node, or `None` if the node has none yet.
     pub(crate) fn configuration(&self) -> Option<Arc<Configuration>> {
-        self.topology.configuration.borrow().clone()
+        self.proposals.configuration.borrow().clone()
     }
 
     /// A receiver that is notified whenever a configuration has taken effect.
     pub(crate) fn watch_configuration(&self) -> watch::Receiver<Option<Arc<Configuration>>> {
-        self.topology.configuration.subscribe()
+        self.proposals.configuration.subscribe()
     }
 
-    /// Puts a newer configuration into effect on this node, including its default consistency levels and indexes. The caller must already
-    /// have switched the node to that configuration's topology.
-    pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
-        self.take_decided_levels(&newest).await;
-        self.apply_catalog(&newest);
-        self.topology.configuration.send_replace(Some(newest));
+    /// Announces that a configuration has taken effect on this node.
+    pub(super) fn publish_configuration(&self, newest: Arc<Configuration>) {
+        self.proposals.configuration.send_replace(Some(newest));
     }
 
     /// Takes the exclusive right to propose changes. Waits until the change requests that this node received earlier have finished.
@@ -84,10 +98,10 @@ impl Edge {
                            changed, so try again";
             Failure::rejected(Reason::Overloaded, message)
         };
-        let held = timeout_at(deadline, self.topology.change_turn.lock()).await;
+        let held = timeout_at(deadline, self.proposals.change_turn.lock()).await;
         Ok(ChangeTurn {
             edge: self,
-            versions: self.topology.configuration.subscribe(),
+            versions: self.proposals.configuration.subscribe(),
             deadline,
             _held: held.map_err(busy)?,
         })

@@ -10,8 +10,10 @@ use hansa_consistency::sites::{EarlierRestore, recorded_chain};
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::RESUMED;
 use crate::settings::Names;
+
+/// The ID that `hansa site resume` records. No rows were restored.
+pub(in crate::service) const RESUMED: u64 = 0;
 
 /// The losses and restores of keyspaces, by their numbers. Empty before stored format 5.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -28,16 +30,16 @@ pub(in crate::service) struct RestoreRecords {
 /// The fields of `KeyspaceRestore`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(in crate::service) struct RestoreRecord {
-    pub(super) id: u64,
-    pub(super) cluster: String,
-    pub(super) keyspace: String,
-    pub(super) to_ms: u64,
-    pub(super) finished_ms: u64,
+    pub(in crate::service) id: u64,
+    pub(in crate::service) cluster: String,
+    pub(in crate::service) keyspace: String,
+    pub(in crate::service) to_ms: u64,
+    pub(in crate::service) finished_ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<StoredEarlierRestore>,
     /// Versions before 0.5.0 remove this field when they change the catalog.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_merge: bool,
+    pub(in crate::service) is_merge: bool,
 }
 
 /// The fields of `EarlierRestore`.
@@ -51,17 +53,17 @@ struct StoredEarlierRestore {
 
 /// A keyspace that a restored keyspace continues, directly or through other restores.
 #[derive(Clone, Copy)]
-pub(super) struct Predecessor<'a> {
-    pub(super) cluster: &'a str,
-    pub(super) keyspace: &'a str,
+pub(in crate::service) struct Predecessor<'a> {
+    pub(in crate::service) cluster: &'a str,
+    pub(in crate::service) keyspace: &'a str,
     /// Its later writes may be missing.
-    pub(super) to_ms: u64,
+    pub(in crate::service) to_ms: u64,
     /// An earlier position of its cluster belongs to the keyspace that it has replaced there.
-    pub(super) since_ms: u64,
+    pub(in crate::service) since_ms: u64,
 }
 
 impl RestoreRecord {
-    pub(super) fn new(restore: v1::KeyspaceRestore, finished_ms: u64) -> RestoreRecord {
+    pub(in crate::service) fn new(restore: v1::KeyspaceRestore, finished_ms: u64) -> RestoreRecord {
         let requested = restore.earlier.into_iter().map(|it| EarlierRestore {
             cluster: it.cluster,
             keyspace: it.keyspace,
@@ -86,7 +88,7 @@ impl RestoreRecord {
         }
     }
 
-    pub(super) fn to_wire(&self) -> v1::KeyspaceRestore {
+    pub(in crate::service) fn to_wire(&self) -> v1::KeyspaceRestore {
         let earlier = self.earlier.iter().map(|it| v1::EarlierRestore {
             cluster: it.cluster.clone(),
             keyspace: it.keyspace.clone(),
@@ -105,7 +107,7 @@ impl RestoreRecord {
     }
 
     /// The predecessor and its own predecessors, newest first.
-    pub(super) fn predecessors(&self) -> Vec<Predecessor<'_>> {
+    pub(in crate::service) fn predecessors(&self) -> Vec<Predecessor<'_>> {
         let mut all = Vec::new();
         let mut current = Predecessor {
             cluster: &self.cluster,
@@ -137,13 +139,13 @@ impl RestoreRecords {
         self.newest.is_empty() && self.lost.is_empty() && self.unconfirmed.is_empty()
     }
 
-    pub(super) fn was_lost(&self, keyspace: KeyspaceId) -> bool {
+    pub(in crate::service) fn was_lost(&self, keyspace: KeyspaceId) -> bool {
         self.lost.contains(&keyspace.0) || self.unconfirmed.contains(&keyspace.0)
     }
 
     /// Records losses, and returns whether anything has changed. A `reported` loss is final. `checked` says for each keyspace of a purge
     /// whether it may be lost, and replaces the result of an earlier attempt.
-    pub(super) fn record_losses(
+    pub(in crate::service) fn record_losses(
         &mut self,
         reported: &BTreeSet<KeyspaceId>,
         checked: &BTreeMap<KeyspaceId, bool>,
@@ -161,12 +163,12 @@ impl RestoreRecords {
         is_change
     }
 
-    pub(super) fn get(&self, keyspace: KeyspaceId) -> Option<&RestoreRecord> {
+    pub(in crate::service) fn get(&self, keyspace: KeyspaceId) -> Option<&RestoreRecord> {
         self.newest.get(&keyspace.0)
     }
 
     /// The records, without those of dropped keyspaces.
-    pub(super) fn of_existing_keyspaces<'a>(
+    pub(in crate::service) fn of_existing_keyspaces<'a>(
         &'a self,
         names: &'a Names,
     ) -> impl Iterator<Item = &'a RestoreRecord> {
@@ -175,7 +177,7 @@ impl RestoreRecords {
 
     /// Records the start or the end of a restore, and returns whether anything has changed. The record of a finished restore is permanent,
     /// because readers identify the keyspace by it. The rows of a later restore are ordinary changes.
-    pub(super) fn set(&mut self, keyspace: KeyspaceId, new: &RestoreRecord) -> bool {
+    pub(in crate::service) fn set(&mut self, keyspace: KeyspaceId, new: &RestoreRecord) -> bool {
         let is_final =
             |it: &RestoreRecord| it.finished_ms > 0 && (it.id != RESUMED || new.id == RESUMED);
         let is_known = self
@@ -188,14 +190,14 @@ impl RestoreRecords {
     }
 
     /// Removes the record of the restore `id` unless it has finished, and returns whether it did.
-    pub(super) fn abandon(&mut self, keyspace: KeyspaceId, id: u64) -> bool {
+    pub(in crate::service) fn abandon(&mut self, keyspace: KeyspaceId, id: u64) -> bool {
         let is_open = self
             .get(keyspace)
             .is_some_and(|it| it.id == id && it.finished_ms == 0);
         is_open && self.newest.remove(&keyspace.0).is_some()
     }
 
-    pub(super) fn retain(&mut self, is_kept: impl Fn(KeyspaceId) -> bool) {
+    pub(in crate::service) fn retain(&mut self, is_kept: impl Fn(KeyspaceId) -> bool) {
         self.newest.retain(|id, _| is_kept(KeyspaceId(*id)));
     }
 }
