@@ -27,6 +27,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod base;
+mod hub;
 mod indexes;
 pub(crate) mod kv;
 mod proposals;
@@ -54,12 +55,13 @@ use tonic::Status;
 use self::admin::AdminState;
 use self::admin::health::NotServing;
 use self::base::BaseState;
+use self::hub::SiteFindings;
 use self::indexes::{IndexState, checked_row};
 use self::kv::KvState;
 use self::proposals::ProposalState;
 use self::request::RequestState;
 use self::security::{Safeguards, SecurityState};
-use self::sites::{Link, SiteFindings};
+use self::sites::Link;
 use self::streams::StreamState;
 pub(crate) use self::topology::Offer;
 use self::topology::TopologyState;

@@ -1,7 +1,7 @@
 //! The problems of an edge site's link to its hub.
 //!
 //! A site is built to work offline, so an outage is only a warning. A problem is critical if the site rejects writes, or cannot upload
-//! them until an operator acts. A hub never depends on its sites, so it only warns about them (`service/sites/hub/findings.rs`).
+//! them until an operator acts. A hub never depends on its sites, so it only warns about them (`service/hub/findings.rs`).
 
 use hansa_proto::v1::HubStatus;
 

@@ -10,7 +10,7 @@ use hansa_proto::v1::site_row;
 use crate::failure::Failure;
 
 /// Like `Into`, but for two types of other crates, and for collections of them.
-pub(super) trait Convert<T> {
+pub(in crate::service) trait Convert<T> {
     fn convert(self) -> T;
 }
 
@@ -53,7 +53,7 @@ macro_rules! mirror {
         mirror!(@into $right, $left, $equal, $converted);
     };
 }
-pub(super) use mirror;
+pub(in crate::service) use mirror;
 
 mirror!(
     v1::SiteCounter,

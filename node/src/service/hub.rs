@@ -1,4 +1,4 @@
-//! The hub's side of edge sites: describes a site's links, lists the sites, and resets one.
+//! The hub's side of edge sites: describes a site's links, lists the sites, and resets one. `sites.rs` defines the terms.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -27,10 +27,10 @@ use hansa_consistency::sites::{
 use hansa_proto::v1;
 
 use self::findings::Reported;
-pub(in crate::service) use self::findings::SiteFindings;
+pub(super) use self::findings::SiteFindings;
 use self::record::{RecordRegister, status_of};
-use super::ROWS_AT_ONCE;
-use super::messages::Convert as _;
+use super::sites::ROWS_AT_ONCE;
+use super::sites::messages::Convert as _;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
