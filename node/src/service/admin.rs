@@ -1,4 +1,5 @@
-//! Handlers for operator requests. Most of them report the state of the node that receives the request.
+//! Handlers for operator requests. Most of them report the state of the node that receives the request. This is the highest
+//! layer: it collects reports from the features, and no feature calls it.
 //!
 //! This file serves the node's status, the topology, hot keys and *digests*, which are hashes of a shard's rows that
 //! show whether replicas agree. Requests that change the cluster's configuration are in `service/topology.rs`. The
@@ -14,6 +15,8 @@
 //! - `admin/confirm_time.rs`: adopting a jump of the clocks.
 //! - `admin/healing.rs`: waiting until the node may discard damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
+//! - `admin/erase.rs`: erasure of a data subject.
+//! - `admin/residency.rs`: the statement of where this node's data is stored.
 //! - `admin/trips.rs`: round-trip times between other regions.
 
 pub(crate) mod backup;
@@ -22,10 +25,12 @@ mod clocks;
 mod compact;
 mod confirm_time;
 mod conflicts;
+mod erase;
 mod healing;
 pub(crate) mod health;
 mod placement;
 mod repair;
+mod residency;
 mod trips;
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Handlers for access rules, auditing, encryption and erasure.
+//! Authorization, access rules, auditing and encryption.
 //!
 //! The mechanisms are in `access.rs`, `audit.rs`, `residency.rs`, `subjects.rs` and `store/keyring.rs`. This directory
 //! connects them to requests and keeps their state current across the cluster. This file holds that state, and serves
-//! `Security.Residency` and `Security.Keys`.
+//! `Security.Keys`. `Security.Residency` and `Security.Erase` need higher layers, so they are in `admin/`.
 //!
 //! There are two independent kinds of encryption. *Encryption at rest* protects a node's files, and happens in the store. *Encryption per
 //! data subject* gives each partition key (a *subject*) its own encryption key, and happens in these handlers, so the core sees only
@@ -17,12 +17,10 @@
 //! 5. `security/audited.rs`: the events that go into the audit log.
 //! 6. `security/heard.rs`: the state that peers report, such as the version of their access rules.
 //! 7. `security/encrypted.rs`: encryption per data subject.
-//! 8. `security/erase.rs`: erasure of a data subject.
 
 pub(super) mod audited;
 pub(super) mod documents;
 pub(super) mod encrypted;
-mod erase;
 pub(crate) mod gate;
 mod heard;
 pub(super) mod needs;
@@ -33,7 +31,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 
 use self::heard::PeerReports;
@@ -46,7 +43,7 @@ use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::SUBJECT_KEY_LEASE;
 use crate::metrics::Metrics;
-use crate::residency::{Border, Statement};
+use crate::residency::Border;
 use crate::settings::{Derived, LiveNames};
 use crate::store::Engine;
 use crate::store::keyring::{KeyInfo, Keyring, Rotation};
@@ -132,57 +129,6 @@ impl Edge {
             Some(certs) => certs.now(),
             None => UNIX_EPOCH + Duration::from_millis(Dates::of(&self.driver).earlier_ms()),
         }
-    }
-
-    pub(crate) async fn statement(
-        self: &Arc<Edge>,
-        challenge: u64,
-    ) -> Result<v1::ResidencyReply, Failure> {
-        let names = &self.names();
-        let view = self
-            .driver
-            .durable_view()
-            .await
-            .map_err(|it| Failure::from_refusal(names.cluster(), it))?;
-        let keyspaces = self
-            .blocking(move |edge| edge.border().whereabouts(&*view))
-            .await?;
-        let foreign_sites = self.foreign_sites().await?;
-        // A reader verifies that the signing certificate was valid at this time.
-        let at = self.certificate_time().duration_since(UNIX_EPOCH);
-        let at = at.unwrap_or_default().as_secs();
-        let statement = Statement {
-            cluster: names.cluster_id().to_owned(),
-            node: names.node_name(self.node).to_owned(),
-            region: names.region_name(self.region()).to_owned(),
-            nodes: names.members().map(|(_, it)| it.name.clone()).collect(),
-            at,
-            since: at.saturating_sub(self.started.elapsed().as_secs()),
-            challenge: format!("{challenge:016x}"),
-            keyspaces: keyspaces
-                .map_err(|it| Failure::rejected(Reason::StoreFailed, it.to_string()))?,
-        };
-        let statement = crate::residency::FullStatement {
-            statement,
-            foreign_sites,
-        };
-        let statement =
-            serde_json::to_string(&statement).map_err(|it| Failure::internal(it.to_string()))?;
-        let identity = self
-            .security
-            .safeguards
-            .certs
-            .as_ref()
-            .and_then(|it| it.identity());
-        let signed = identity.map(|it| it.sign(&statement)).transpose();
-        let signed = signed
-            .map_err(|it| Failure::internal(it.to_string()))?
-            .unwrap_or_default();
-        Ok(v1::ResidencyReply {
-            statement,
-            certificates: signed.certificates.into_iter().map(Into::into).collect(),
-            signature: signed.bytes.into(),
-        })
     }
 
     pub(crate) async fn data_keys(

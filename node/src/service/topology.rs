@@ -17,12 +17,14 @@
 //! 4. `topology/defaults.rs`: setting default levels.
 //! 5. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
 //! 6. `topology/lost.rs`: changes that would move a lost keyspace.
+//! 7. `topology/tables.rs`: the keyspaces that DynamoDB tables use.
 
 mod defaults;
 mod eviction;
 mod joining;
 mod lost;
 mod offer;
+mod tables;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;

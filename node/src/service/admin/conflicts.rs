@@ -116,7 +116,7 @@ impl Edge {
         conflict.value_bytes = conflict.value.as_ref().map_or(0, Bytes::len) as u64;
     }
 
-    /// Decrypts the value of a conflict. Returns `None` if the value's encryption key was destroyed by an erasure (`security/erase.rs`).
+    /// Decrypts the value of a conflict. Returns `None` if the value's encryption key was destroyed by an erasure (`admin/erase.rs`).
     async fn decrypt_conflict(
         &self,
         mut conflict: v1::Conflict,

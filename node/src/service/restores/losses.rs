@@ -1,15 +1,13 @@
 //! Asks the voters of a keyspace whether it is lost, right before its purge. Their periodic reports may be several seconds old.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use futures_util::future::join_all;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_proto::v1;
 
-use crate::access::Who;
 use crate::service::Edge;
-use crate::service::base::reports::ReportParts;
+use crate::service::base::reports::{ReportParts, standing};
 use crate::settings::Names;
 
 /// The voters of each shard of a keyspace.
@@ -41,7 +39,7 @@ fn may_be_lost(
 impl Edge {
     /// Returns for each keyspace among `purge` whether it is lost, or its voters do not confirm the opposite.
     pub(super) async fn check_for_losses(
-        self: &Arc<Edge>,
+        &self,
         names: &Names,
         purge: &[String],
     ) -> BTreeMap<KeyspaceId, bool> {
@@ -63,16 +61,16 @@ impl Edge {
             .collect()
     }
 
-    /// Returns `None` if the node does not respond.
-    async fn current_status(self: &Arc<Edge>, node: NodeId) -> Option<v1::StatusReply> {
-        if node == self.node {
-            return self
-                .report(Who::Node(node), ReportParts::Usual)
-                .await
-                .ok()?
-                .status;
-        }
+    /// Returns a status with at least the node's state and its lost keyspaces, or `None` if the node does not respond.
+    async fn current_status(&self, node: NodeId) -> Option<v1::StatusReply> {
         let status = self.driver.status();
+        if node == self.node {
+            return Some(v1::StatusReply {
+                standing: standing(&status.standing).into(),
+                lost_keyspaces: self.lost_keyspaces(),
+                ..v1::StatusReply::default()
+            });
+        }
         let peer = status.peers.iter().find(|it| it.node == node)?;
         self.peer_report(peer, ReportParts::Usual).await.status
     }

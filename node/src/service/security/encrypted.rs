@@ -420,7 +420,11 @@ impl Edge {
     }
 
     /// The row in the keyspace `keys` that stores a subject's encryption key.
-    pub(super) fn key_row(&self, keys: KeyspaceId, subject: &[u8]) -> Result<Row, Failure> {
+    pub(in crate::service) fn key_row(
+        &self,
+        keys: KeyspaceId,
+        subject: &[u8],
+    ) -> Result<Row, Failure> {
         wire::target(&self.names(), self.names().keyspace_name(keys))?.any_row(subject, b"", None)
     }
 

@@ -5,17 +5,15 @@
 //! A table's name leads to a random *generation*, under which its items are stored. An ordinary merge could let a new, empty table win, and
 //! hide the restored items. While the catalog replaces a lost one, a restored definition therefore overwrites an empty table.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use hansa_backup::tables::{CATALOG, DELETED, SETTINGS, TABLE, Table, VERSION, is_node_state};
-use hansa_consistency::key::{KeyspaceId, Row, ShardId, key_prefix, prefix_end, sort_prefix};
-use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, SCAN_ROWS_MAX};
+use hansa_consistency::key::{KeyspaceId, Row, ShardId, key_prefix};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command, Scan};
+use hansa_consistency::request::Level;
+use hansa_consistency::unstable::Command;
 use hansa_proto::v1::RestoreCounts;
 use tokio::sync::Semaphore;
 
@@ -186,34 +184,6 @@ impl Edge {
         Ok(None)
     }
 
-    /// The keyspaces of all tables, and the catalog unless there is no table. This node need not serve the DynamoDB API.
-    pub(in crate::service) async fn keyspaces_of_tables(
-        &self,
-    ) -> Result<BTreeSet<String>, Failure> {
-        if self.names().keyspace(CATALOG).is_none() {
-            return Ok(BTreeSet::new());
-        }
-        let deadline = self.after(Duration::from_millis(DEADLINE_DEFAULT_MS));
-        let tables = self.list_tables(self.target(CATALOG)?, Level::Strong, deadline);
-        let used = |it: Table| [CATALOG.to_owned(), it.keyspace];
-        Ok(tables.await?.into_iter().flat_map(used).collect())
-    }
-
-    async fn list_tables(
-        &self,
-        catalog: Target,
-        level: Level,
-        deadline: Duration,
-    ) -> Result<Vec<Table>, Failure> {
-        let prefix = sort_prefix(catalog.id, catalog.policy.shards, TABLE, b"");
-        let values = self.values_under(catalog.id, prefix, usize::MAX, level, deadline);
-        Ok(values
-            .await?
-            .iter()
-            .filter_map(|it| Table::parse(it))
-            .collect())
-    }
-
     async fn has_items(
         &self,
         table: &Table,
@@ -240,36 +210,5 @@ impl Edge {
             }
         }
         Ok(false)
-    }
-
-    /// Reads the registers whose storage keys start with `prefix`, until it has `wanted` values.
-    async fn values_under(
-        &self,
-        keyspace: KeyspaceId,
-        prefix: Bytes,
-        wanted: usize,
-        level: Level,
-        deadline: Duration,
-    ) -> Result<Vec<Bytes>, Failure> {
-        let end =
-            prefix_end(&prefix).ok_or_else(|| Failure::internal("a key prefix has no end"))?;
-        let (mut values, mut position) = (Vec::new(), Some(prefix));
-        while let Some(from) = position
-            .take()
-            .filter(|it| *it < end && values.len() < wanted)
-        {
-            let scan = Scan::ascending(keyspace, from, end.clone(), wanted.min(SCAN_ROWS_MAX));
-            let reply = self.execute(plain(Command::Scan(scan), level, 0, deadline));
-            let Answer::Page { rows, next } = reply.await?.answer else {
-                return Err(Failure::internal("a scan returned no page"));
-            };
-            for row in rows {
-                if let Found::Value(value) = row.found {
-                    values.push(value);
-                }
-            }
-            position = next;
-        }
-        Ok(values)
     }
 }
