@@ -11,6 +11,7 @@
 //! 3. [`source`]: parses the Rust files.
 //! 4. [`cargo`]: queries Cargo's view of the workspace.
 //! 5. [`violation`]: the result of a failed rule.
+//! 6. [`subsystems`]: finds the methods and calls of a type that several directories implement.
 //!
 //! The rules can then be read in any order:
 //!
@@ -20,6 +21,7 @@
 //! | [`features`] | The test build's package enables all features that the workspace uses. |
 //! | [`modules`] | A crate's modules have no dependency cycles, and respect its layers if it declares any. |
 //! | [`wings`] | The replica's subsystems have no dependency cycles. |
+//! | [`service`] | No layer of the node's service uses a higher layer. |
 //! | [`row_writes`] | The replica writes rows only together with their index entries. |
 //! | [`limits`] | The simulator can lower each limit of the core, or a table gives the reason. |
 //! | [`purity`] | The core is deterministic, and mutants (deliberate bugs) stay out of the product. |
@@ -48,7 +50,9 @@ mod mutants;
 mod purity;
 mod row_writes;
 mod scripts;
+mod service;
 mod source;
+mod subsystems;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -102,6 +106,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(legacy::check(sources));
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));
+    violations.extend(service::check(sources));
     violations.extend(row_writes::check(sources));
     violations.extend(limits::check(tree, sources));
     violations.extend(modules::check(sources, arrows::LAYERS));

@@ -9,7 +9,9 @@ use super::cargo::Metadata;
 use super::source::Sources;
 use super::tree::Tree;
 use super::violation::Violation;
-use super::{arrows, check_files, crates, extensible, long_tests, modules, mutants, purity, wings};
+use super::{
+    arrows, check_files, crates, extensible, long_tests, modules, mutants, purity, service, wings,
+};
 
 /// A small workspace that breaks no rule.
 const CLEAN: &[(&str, &str)] = &[
@@ -422,6 +424,79 @@ fn a_subsystem_changes_the_replica_only_through_lower_subsystems() {
     for allowed in ["/sessions/waiting.rs", "/strong.rs", "/dispatch/links.rs"] {
         assert_eq!(told(allowed, "wake"), 0);
     }
+}
+
+/// Plants one file in a service whose layer `streams` has two methods, and returns the violations of the layers.
+fn service_violations(file: &str, text: &str) -> Vec<String> {
+    let (_folder, tree) = plant(&[
+        ("node/Cargo.toml", "[package]\nname = \"hansa-node\"\n"),
+        (
+            "node/src/service/streams.rs",
+            "impl Edge { fn pull(&self) {} fn wake_streams(&self) {} }",
+        ),
+        (&format!("node/src/service{file}"), text),
+    ]);
+    short(service::check(&Sources::parse(&tree).0))
+}
+
+#[test]
+fn service_layer_does_not_call_a_higher_layer() {
+    for call in [
+        "impl Edge { fn get(&self) { self.pull(); } }",
+        "impl Edge { fn get(&self) { tokio::join!(self.pull::<u8>()); } }",
+        "impl Edge { fn get(&self) { Arc::clone(self).wake_streams(); } }",
+        "impl Host { fn get(&self) { self.edge.pull(); } }",
+        "fn get() { run(Edge::pull); }",
+    ] {
+        assert_eq!(
+            service_violations("/kv/scan.rs", call),
+            ["node/src/service/kv/scan.rs:1: service-layers"]
+        );
+        assert_eq!(service_violations("/streams/changes.rs", call), [""; 0]);
+        assert_eq!(service_violations("/admin.rs", call), [""; 0]);
+    }
+    for harmless in [
+        "impl Queue { fn get(&self) { self.pull(); } }",
+        "impl Edge { fn get(&self) { self.queue.pull(); } }",
+        "#[cfg(test)] mod tests { fn get() { edge.pull(); } }",
+    ] {
+        assert_eq!(service_violations("/kv/scan.rs", harmless), [""; 0]);
+    }
+}
+
+#[test]
+fn service_layer_does_not_name_a_higher_layer() {
+    for (file, text, expected) in [
+        ("/kv.rs", "use super::streams::Spec;", 1),
+        ("/kv/scan.rs", "use super::super::streams;", 1),
+        (
+            "/kv/scan.rs",
+            "use crate::service::{Edge, base::lost, streams::Spec};",
+            1,
+        ),
+        ("/kv/scan.rs", "use super::streams::Spec;", 0),
+        ("/kv.rs", "use crate::settings::topology::Spec;", 0),
+        (".rs", "use crate::service::streams::StreamState;", 0),
+    ] {
+        assert_eq!(service_violations(file, text).len(), expected, "{text}");
+    }
+}
+
+#[test]
+fn service_root_calls_upward_only_from_the_listed_methods() {
+    for (method, expected) in [("execute", 0), ("submit", 1)] {
+        let text = format!("impl Edge {{ fn {method}(&self) {{ self.pull(); }} }}");
+        assert_eq!(service_violations(".rs", &text).len(), expected);
+    }
+}
+
+#[test]
+fn service_has_no_unlisted_layer_and_no_unused_exception() {
+    assert_eq!(service_violations("/unlisted.rs", "").len(), 1);
+    let excepted = "/indexes/endpoint.rs";
+    let import = "use crate::service::request::endpoint::LocalNode;";
+    assert_eq!(service_violations(excepted, import).len(), 0);
+    assert_eq!(service_violations(excepted, "").len(), 1);
 }
 
 #[test]

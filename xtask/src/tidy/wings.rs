@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::ToTokens;
-use syn::{ImplItem, Item};
 
-use super::source::{Source, Sources, attributes, is_test_only};
+use super::source::{Source, Sources};
+use super::subsystems::{Placed, calls_in, is_separator, items_of, methods_of, place, visit};
 use super::violation::Violation;
 
 const RULE: &str = "wings";
@@ -27,13 +27,9 @@ const WINGS: [&str; 7] = [
     DISPATCH,
 ];
 
-/// A file of the replica, and the index of its subsystem in [`WINGS`].
-type Placed<'a> = (&'a Source, Option<usize>);
-
 /// Reports every path into a subsystem from outside it, and every call to a higher subsystem.
 pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
-    let files = sources.files.iter().filter(|it| !it.is_test);
-    let files: Vec<Placed> = files.filter_map(placed).collect();
+    let files = place(sources, REPLICA, &WINGS);
     let changing = |(file, wing): &Placed| {
         let names = changing_methods(file).into_iter();
         names.map(|name| (name, *wing)).collect::<Vec<_>>()
@@ -66,32 +62,16 @@ pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
     violations
 }
 
-fn placed(file: &Source) -> Option<Placed<'_>> {
-    let within = file.path.strip_prefix(REPLICA)?;
-    let first = within.split(['/', '.']).nth(1);
-    Some((file, WINGS.iter().position(|it| Some(*it) == first)))
-}
-
-fn items_of(file: &Source) -> impl Iterator<Item = &Item> {
-    let items = file.syntax.items.iter();
-    items.filter(|it| !is_test_only(attributes(it)))
-}
-
 /// Returns the methods of `Replica` that take the replica or the current step by mutable reference.
 fn changing_methods(file: &Source) -> Vec<String> {
-    let of_replica = items_of(file).filter_map(|item| match item {
-        Item::Impl(it) if it.self_ty.to_token_stream().to_string() == "Replica" => Some(&it.items),
-        _ => None,
-    });
-    let changing = |item: &ImplItem| {
-        let ImplItem::Fn(method) = item else {
-            return None;
-        };
+    let mut names = Vec::new();
+    for (_, method) in methods_of(file).into_iter().filter(|it| it.0 == "Replica") {
         let inputs = method.sig.inputs.to_token_stream().to_string();
-        let changes = inputs.contains("& mut self") || inputs.contains("& mut Turn");
-        changes.then(|| method.sig.ident.to_string())
-    };
-    of_replica.flatten().filter_map(changing).collect()
+        if inputs.contains("& mut self") || inputs.contains("& mut Turn") {
+            names.push(method.sig.ident.to_string());
+        }
+    }
+    names
 }
 
 /// A reference to other code.
@@ -103,23 +83,18 @@ enum Use {
 }
 
 /// Collects the uses, with their lines.
-fn uses_in(tokens: TokenStream, uses: &mut Vec<(Use, usize)>) {
-    let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-    for (at, token) in tokens.iter().enumerate() {
-        let is =
-            |at, sign| matches!(tokens.get(at), Some(TokenTree::Punct(it)) if it.as_char() == sign);
-        match (token, tokens.get(at + 2), tokens.get(at + 3)) {
-            (TokenTree::Group(group), ..) => uses_in(group.stream(), uses),
-            (TokenTree::Ident(name), ..) if is(at + 1, ':') && is(at + 2, ':') => {
-                let wing = WINGS.iter().position(|it| name == it);
-                uses.extend(wing.map(|it| (Use::Path(it), name.span().start().line)));
-            }
-            (TokenTree::Ident(on), Some(TokenTree::Ident(name)), Some(TokenTree::Group(_)))
-                if is(at + 1, '.') && (on == "self" || on == "replica") =>
-            {
-                uses.push((Use::Call(name.to_string()), name.span().start().line));
-            }
-            _ => {}
+fn uses_in(code: TokenStream, uses: &mut Vec<(Use, usize)>) {
+    visit(code.clone(), &mut |tokens, at| {
+        if let TokenTree::Ident(name) = &tokens[at]
+            && is_separator(tokens, at + 1)
+        {
+            let wing = WINGS.iter().position(|it| name == it);
+            uses.extend(wing.map(|it| (Use::Path(it), name.span().start().line)));
+        }
+    });
+    for call in calls_in(code) {
+        if call.receiver == "self" || call.receiver == "replica" {
+            uses.push((Use::Call(call.name), call.line));
         }
     }
 }
