@@ -4,26 +4,33 @@
 //! converts them to requests of the core, and builds the replies. It also implements features that are built on top of the core's
 //! operations, such as named consumers and encryption per data subject.
 //!
-//! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge` and owns one
-//! of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
+//! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge`, and most own
+//! one of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
 //! transport converts to its own kind of error. `Edge::execute` submits a request to the core, and
 //! `Edge::run_background_tasks` runs the periodic work.
 //!
 //! The topology can change at any time. A handler gets the current topology from `Edge::names` and must not keep it
 //! beyond one request.
 //!
-//! # Reading order
+//! # Layers
 //!
-//! 1. `service/request.rs`: the steps that every request for data passes, such as authorization and metrics.
-//! 2. `service/kv.rs`: reads and writes.
-//! 3. `service/streams.rs`: change streams and named consumers.
-//! 4. `service/admin.rs`: status, health, backups and repair.
-//! 5. `service/topology.rs`: changes to the cluster's configuration.
-//! 6. `service/security.rs`: access rules, auditing, encryption and erasure.
-//! 7. `service/sites.rs`: edge sites and their hub.
+//! Each directory is a layer, and uses only the layers before it in this list. This file belongs to the first layer, and calls later
+//! layers only to start their tasks and to reroute a request in `Edge::execute`. `xtask/src/tidy/service.rs` enforces the order, and
+//! lists the exceptions. To follow a client's request, start with `service/request.rs` and continue with `service/kv.rs`.
+//!
+//! 1. `service/base.rs`: the state and the helpers that all features share.
+//! 2. `service/security.rs`: authorization, access rules, auditing and encryption.
+//! 3. `service/proposals.rs`: proposing a change of the cluster's configuration.
+//! 4. `service/sites.rs`: the link of an edge site to its hub.
+//! 5. `service/indexes.rs`: secondary indexes.
+//! 6. `service/restores.rs`: keyspaces that were restored in place of lost ones.
+//! 7. `service/kv.rs`: reads and writes.
 //! 8. `service/transactions.rs`: transactions across keys.
-//! 9. `service/indexes.rs`: the definitions of secondary indexes.
-//! 10. `service/restores.rs`: keyspaces that were restored in place of lost ones.
+//! 9. `service/streams.rs`: change streams and named consumers.
+//! 10. `service/hub.rs`: the hub's side of edge sites.
+//! 11. `service/topology.rs`: changes to the topology and the default levels.
+//! 12. `service/request.rs`: the steps that every request for data passes, such as admission and metrics.
+//! 13. `service/admin.rs`: status, health, backups, repair and erasure.
 
 pub(crate) mod admin;
 pub(crate) mod base;

@@ -9,7 +9,7 @@
 //! 1. `proto/proto/hansa/v1/sites.proto`: the calls.
 //! 2. `consistency/src/sites.rs`: the rules. `sites/messages.rs` converts their types.
 //! 3. `sites/link.rs` and its directory: the site's side.
-//! 4. `hub.rs` and its directory: the hub's side, which is a higher layer because it reads change streams.
+//! 4. `service/hub.rs` and its directory: the hub's side, which is a higher layer because it reads change streams.
 
 mod link;
 pub(super) mod messages;
