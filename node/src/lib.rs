@@ -151,8 +151,8 @@ pub mod unstable {
         pub use crate::failure::{Failure, FailureKind};
         pub use crate::http::endpoint::{Endpoint, EndpointBody, Rejection, StartEndpoint};
         pub use crate::service::request::endpoint::{
-            Admitted, Client, InternalPage, InternalRow, InternalValue, KeyspaceFacts, LocalNode,
-            LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Tables, TransactionRow, level_name,
+            Access, Address, Admitted, Client, InternalPage, InternalValue, KeyspaceFacts,
+            LocalNode, LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Tables, level_name,
         };
     }
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use hansa_consistency::unstable::Reason;
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::unstable::endpoint::{Address, LocalNode};
 use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::{self, Level};
 use tokio::sync::Semaphore;
@@ -28,7 +28,7 @@ use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
 use crate::lock::lock;
 use crate::native::{Native, Page, Swap, Version, at, value_of};
-use crate::table::{Address, Status, Table, decode};
+use crate::table::{Status, Table, decode};
 use crate::write::{Change, Mutation, Writers};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -338,11 +338,7 @@ impl Maintenance {
             let rows: Vec<_> = page
                 .rows
                 .into_iter()
-                .map(|it| Address {
-                    keyspace: table.keyspace.clone(),
-                    key: it.key,
-                    sort: it.sort,
-                })
+                .map(|it| Address::new(&table.keyspace, it.key, it.sort))
                 .collect();
             let deletes: Vec<_> = rows
                 .iter()

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
 use hansa_consistency::unstable::{Reason, SINGLE_USE_SEQ};
-use hansa_node::unstable::endpoint::{Client, Failure, InternalRow, LocalNode, TransactionRow};
+use hansa_node::unstable::endpoint::{Access, Address, Client, Failure, LocalNode};
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body;
@@ -17,7 +17,6 @@ use crate::limits::{READ_COPIES, REQUEST_WITHIN, STORED_BYTES_MAX, WRITE_COPIES}
 use crate::lock::lock;
 use crate::memory::{HeldValues, Memory};
 use crate::parsing::process_json;
-use crate::table::Address;
 
 /// The attempts of a write whose outcome is unknown, and the pause between them.
 const ATTEMPTS_MAX: u32 = 4;
@@ -56,25 +55,6 @@ pub(crate) struct SingleUseId {
     pub(crate) issued: u64,
 }
 
-/// A row of a transaction.
-#[derive(Clone)]
-pub(crate) enum Row {
-    Ordinary(Address),
-    Internal(InternalRow),
-}
-
-impl From<Address> for Row {
-    fn from(address: Address) -> Row {
-        Row::Ordinary(address)
-    }
-}
-
-impl From<InternalRow> for Row {
-    fn from(row: InternalRow) -> Row {
-        Row::Internal(row)
-    }
-}
-
 /// One version of a row. The default is an absent row.
 #[derive(Clone, Default)]
 pub(crate) struct Version {
@@ -94,16 +74,6 @@ pub(crate) enum Swap {
     Done(v1::ReplyHeader),
     /// The row has another version, which is given if it could be read.
     Stale(Option<Version>),
-}
-
-/// How a transaction uses a row.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
-    Read,
-    /// The row is read, and may be written.
-    Update,
-    /// The row may be written, and is not read. It appears as absent.
-    Replace,
 }
 
 /// A page of a scan or of an index query.
@@ -211,6 +181,7 @@ impl Native {
             keyspace,
             key,
             sort,
+            ..
         } = address.clone();
         Ok(Body::Get(v1::GetRequest {
             keyspace,
@@ -221,11 +192,7 @@ impl Native {
         }))
     }
 
-    pub(crate) async fn get_internal(
-        &self,
-        row: &InternalRow,
-        is_strong: bool,
-    ) -> Result<Observed> {
+    pub(crate) async fn get_internal(&self, row: &Address, is_strong: bool) -> Result<Observed> {
         let (client, within) = (self.client.as_ref(), self.time_left());
         ensure!(!within.is_zero(), Error::timed_out());
         Ok(self
@@ -280,6 +247,7 @@ impl Native {
                 keyspace,
                 key,
                 sort,
+                ..
             } = address.clone();
             match value.clone() {
                 Some(value) => Body::Put(v1::PutRequest {
@@ -319,6 +287,7 @@ impl Native {
                 keyspace,
                 key,
                 sort,
+                ..
             } = address.clone();
             let expect = Some(match old.value {
                 Some(_) => Expect::ExpectEtag(old.etag.clone()),
@@ -414,7 +383,7 @@ impl Native {
     /// whose values do not fit into the memory budget writes nothing. The transaction then waits for memory, and starts again.
     pub(crate) async fn transact_for<T: Send + 'static>(
         &self,
-        rows: Vec<(Row, Access)>,
+        rows: Vec<(Address, Access)>,
         bytes: usize,
         evaluate: impl Fn(&[Observed]) -> (Result<T>, Vec<Option<Write>>) + Send + Sync + 'static,
     ) -> std::result::Result<(Result<T>, v1::ReplyHeader), Failure> {
@@ -451,25 +420,14 @@ impl Native {
     /// Runs a transaction. Returns the values on which it took effect.
     pub(crate) async fn transact(
         &self,
-        rows: Vec<(Row, Access)>,
+        rows: Vec<(Address, Access)>,
         bytes: usize,
         evaluate: impl FnMut(&[Observed]) -> Verdict + Send + 'static,
     ) -> std::result::Result<(Vec<Observed>, v1::ReplyHeader), Failure> {
-        let rows = rows.into_iter().map(|(it, access)| {
-            let may_write = access != Access::Read;
-            let row = match it {
-                Row::Ordinary(it) => TransactionRow::new(&it.keyspace, it.key, it.sort, may_write),
-                Row::Internal(it) => TransactionRow::internal(it, may_write),
-            };
-            match access {
-                Access::Replace => row.unread(),
-                Access::Read | Access::Update => row,
-            }
-        });
         self.node
             .transact(
                 self.client.as_ref(),
-                rows.collect(),
+                rows,
                 bytes,
                 self.time_left(),
                 Box::new(evaluate),

@@ -6,10 +6,11 @@
 
 use std::sync::Mutex;
 
+use hansa_node::unstable::endpoint::Address;
+
 use crate::digest::digest;
 use crate::error::{Error, Result};
 use crate::lock::lock;
-use crate::table::Address;
 
 /// The rejected attempts that a node remembers. The retry of a forgotten one is in doubt.
 const REJECTIONS_MAX: usize = 1 << 14;

@@ -11,19 +11,10 @@ mod items;
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::items::{check_key_value, decode, encode};
-
-/// The location of a row.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Address {
-    pub(crate) keyspace: String,
-    pub(crate) key: Bytes,
-    pub(crate) sort: Bytes,
-}
 
 /// Unknown fields are rejected, because a node must not ignore or erase what a later version has defined.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::Write;
-use hansa_node::unstable::endpoint::{InternalRow, LocalNode};
+use hansa_node::unstable::endpoint::{Address, LocalNode};
 use serde_json::value::to_raw_value;
 
 pub(crate) use self::markers::Claimant;
@@ -38,7 +38,7 @@ use crate::item::{Item, size_of};
 use crate::records::Record;
 use crate::retries::WriteId;
 use crate::streams::recording::Recorded;
-use crate::table::{Address, Table, decode, encode};
+use crate::table::{Table, decode, encode};
 
 pub(crate) enum Change {
     Put,
@@ -204,7 +204,7 @@ impl Mutation {
     }
 
     /// The marker that a transaction with this mutation needs.
-    fn marker(&self, node: &LocalNode) -> Result<Option<(Claimant, InternalRow)>> {
+    fn marker(&self, node: &LocalNode) -> Result<Option<(Claimant, Address)>> {
         let Some(id) = self.id else { return Ok(None) };
         let Address { keyspace, key, .. } = &self.address;
         let row = markers::row(keyspace, node.shard_of(keyspace, key)?, id.digest);

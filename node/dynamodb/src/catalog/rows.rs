@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_node::unstable::endpoint::Address;
 use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::{self, Level};
 use serde::de::DeserializeOwned;
@@ -11,7 +12,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::native::{Native, PAGE_ROWS_MAX, at, value_of};
-use crate::table::Address;
 
 /// The keyspace of the catalog.
 pub const KEYSPACE: &str = "dynamodb-catalog";
@@ -69,11 +69,7 @@ pub struct Settings {
 pub(crate) type Statistics = BTreeMap<String, [u64; 2]>;
 
 pub(crate) fn address(kind: Kind, name: &str) -> Address {
-    Address {
-        keyspace: KEYSPACE.to_owned(),
-        key: kind.key().into(),
-        sort: name.to_owned().into(),
-    }
+    Address::new(KEYSPACE, kind.key().into(), name.to_owned().into())
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Bytes> {

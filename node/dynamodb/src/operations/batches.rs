@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use hansa_node::unstable::endpoint::Address;
 use serde::{Deserialize, Serialize};
 
 use self::reader::Key;
@@ -20,7 +21,7 @@ use crate::expression::{Names, check_styles};
 use crate::item::{self, Item};
 use crate::limits::{BATCH_GET_KEYS_MAX, BATCH_WRITES_MAX};
 use crate::parsing::{Deferred, Entries, List};
-use crate::table::{Address, Table};
+use crate::table::Table;
 use crate::write::{Change, Mutation};
 
 #[derive(Deserialize)]

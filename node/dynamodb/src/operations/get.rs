@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use hansa_node::unstable::Verb;
+use hansa_node::unstable::endpoint::Address;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -13,7 +14,7 @@ use crate::expression::{Names, Placeholders, Projection, bounded_names, check_st
 use crate::item::{self, Item, size_of};
 use crate::limits::BATCH_GET_KEYS_MAX;
 use crate::parsing::List;
-use crate::table::{Address, Table, decode};
+use crate::table::{Table, decode};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use hansa_consistency::unstable::transaction::{Observed, Verdict};
 use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::Admitted;
+use hansa_node::unstable::endpoint::{Access, Address, Admitted};
 use hansa_proto::v1::{Level, ReplyHeader};
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +18,9 @@ use crate::constraints::Constraints;
 use crate::digest::ListHash;
 use crate::error::{Error, Result, invalid, outcome};
 use crate::limits::{KEPT_EXPRESSION_BYTES_MAX, READ_COPIES, TRANSACTION_ITEMS_MAX};
-use crate::native::{Access, Native};
+use crate::native::Native;
 use crate::parsing::{Deferred, List, process_json};
-use crate::table::{Address, Table};
+use crate::table::Table;
 use crate::write::transaction::{
     Rebuild, Step, Transaction, check_size, error_of, unless_canceled,
 };
@@ -108,7 +108,7 @@ async fn read_together(
     addresses: Vec<Address>,
     tables: &[Arc<Table>],
 ) -> Result<(Vec<Observed>, ReplyHeader)> {
-    let rows = Vec::from_iter(addresses.into_iter().map(|it| (it.into(), Access::Read)));
+    let rows = Vec::from_iter(addresses.into_iter().map(|it| (it, Access::Read)));
     let held = native.hold(READ_COPIES);
     loop {
         let keep = |values: &[Observed]| Verdict::Commit(vec![None; values.len()]);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hansa_consistency::unstable::transaction::{Observed, Write};
+use hansa_node::unstable::endpoint::Access;
 
 use super::order::{Candidates, Found, Mutant};
 use super::rows::{
@@ -16,7 +17,6 @@ use super::rows::{
     Stamp, StreamId, TAIL_LASTS, Tail, decode_row, encode,
 };
 use crate::error::{Error, Result};
-use crate::native::Access;
 
 /// The items of one page. Each adds a row to the transaction.
 const PAGE_ITEMS_MAX: usize = 400;

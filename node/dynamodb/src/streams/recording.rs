@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::unstable::endpoint::{Access, Address, LocalNode};
 
 use super::rows::{
     Header, ItemId, Link, ROWS_LAST, RecordId, RegionalWrite, StreamId, decode_row, encode,
@@ -16,9 +16,8 @@ use crate::digest::digest;
 use crate::error::Result;
 use crate::future_times::CLOCK_MARGIN_MS;
 use crate::limits::{REQUEST_WITHIN, STREAM_RETENTION};
-use crate::native::{Access, Row};
 use crate::records;
-use crate::table::{Address, Table};
+use crate::table::Table;
 
 /// The change of an item that a transaction records.
 pub(crate) struct Recorded<'a> {
@@ -81,7 +80,7 @@ impl Recording {
     }
 
     /// The head and the record row, and then the row of a logged stream.
-    pub(crate) fn rows(&self) -> Vec<(Row, Access)> {
+    pub(crate) fn rows(&self) -> Vec<(Address, Access)> {
         let mut rows = Vec::new();
         if let Some(it) = &self.paged {
             let names = [
@@ -89,9 +88,9 @@ impl Recording {
                 (it.id.row(it.native_shard), Access::Replace),
             ];
             let keyspace = &it.address.keyspace;
-            rows.extend(names.map(|(name, access)| (name.in_keyspace(keyspace).into(), access)));
+            rows.extend(names.map(|(name, access)| (name.in_keyspace(keyspace), access)));
         }
-        rows.extend(self.logged.clone().map(|it| (it.into(), Access::Replace)));
+        rows.extend(self.logged.clone().map(|it| (it, Access::Replace)));
         rows
     }
 

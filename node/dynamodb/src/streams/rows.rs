@@ -16,14 +16,14 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
-use hansa_node::unstable::endpoint::{InternalRow, MERGED_ROW_PREFIX};
+use hansa_node::unstable::endpoint::{Address, MERGED_ROW_PREFIX};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::digest;
 use crate::error::{Error, Result};
 use crate::limits::STREAM_RETENTION;
-use crate::table::{Address, Stream, Table};
+use crate::table::{Stream, Table};
 
 /// The time to live of all rows but tails and leases. A reader that starts at the oldest record has the margin to get ahead of the expiry.
 pub(crate) const ROWS_LAST: Duration = STREAM_RETENTION.saturating_add(Duration::from_secs(600));
@@ -83,8 +83,8 @@ impl Name {
         }
     }
 
-    pub(super) fn in_keyspace(self, keyspace: &str) -> InternalRow {
-        InternalRow::new(keyspace, self.shard, self.bytes)
+    pub(super) fn in_keyspace(self, keyspace: &str) -> Address {
+        Address::internal(keyspace, self.shard, self.bytes)
     }
 }
 
@@ -190,11 +190,11 @@ pub(super) struct RegionalWrite {
 impl RegionalWrite {
     pub(super) fn address(&self, keyspace: &str) -> Result<Address> {
         let [key, sort] = self.keys.each_ref().map(|it| BASE64_STANDARD.decode(it));
-        Ok(Address {
-            keyspace: keyspace.to_owned(),
-            key: key.map_err(Error::internal)?.into(),
-            sort: sort.map_err(Error::internal)?.into(),
-        })
+        let (key, sort) = (
+            key.map_err(Error::internal)?,
+            sort.map_err(Error::internal)?,
+        );
+        Ok(Address::new(keyspace, key.into(), sort.into()))
     }
 }
 

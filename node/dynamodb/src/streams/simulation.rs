@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::unstable::transaction::Observed;
+use hansa_node::unstable::endpoint::Access;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::{LocalSet, spawn_local};
@@ -24,7 +25,6 @@ use super::rows::{
     decode_row,
 };
 use crate::error::{Error, Result};
-use crate::native::Access;
 
 const SEEDS: u64 = 8;
 const ITEMS: u64 = 12;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::unstable::transaction::{Observed, TransactionNumber, Verdict};
 use hansa_consistency::version;
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::unstable::endpoint::{Access, LocalNode};
 use hansa_proto::v1::Level;
 
 use super::append::{Evaluate, Store};
 use super::order::Found;
 use super::rows::{Header, Name, RecordId, RegionalWrite, Stamp};
 use crate::error::Result;
-use crate::native::{Access, Native, at};
+use crate::native::{Native, at};
 
 /// The time limit of each operation of an appender. It is shorter than a lease.
 pub(super) const STEP_WITHIN: Duration = Duration::from_secs(4);
@@ -104,7 +104,7 @@ impl Store for NodeStore {
         evaluate: Evaluate,
     ) -> Result<Vec<Observed>> {
         let in_keyspace =
-            |(name, access): (Name, Access)| (name.in_keyspace(&self.keyspace).into(), access);
+            |(name, access): (Name, Access)| (name.in_keyspace(&self.keyspace), access);
         let rows = rows.into_iter().map(in_keyspace).collect();
         let verdict = move |values: &[Observed]| Verdict::Commit(evaluate(values));
         Ok(self.native().transact(rows, 0, verdict).await?.0)

@@ -3,8 +3,9 @@
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::Bytes;
 use hansa_consistency::unstable::index::MATCH_BYTES_MAX;
+use hansa_node::unstable::endpoint::Address;
 
-use super::{Address, Index, KeyAttribute, KeySchema, Table};
+use super::{Index, KeyAttribute, KeySchema, Table};
 use crate::error::{Error, Result, ensure, invalid, invalid_parameter};
 use crate::item::{self, Item, Scalar, Value};
 use crate::limits::{
@@ -125,11 +126,7 @@ impl Table {
     }
 
     pub(crate) fn address_of_item(&self, item: &Item) -> Result<Address> {
-        let mut address = Address {
-            keyspace: self.keyspace.clone(),
-            key: Bytes::new(),
-            sort: Bytes::new(),
-        };
+        let mut address = Address::new(&self.keyspace, Bytes::new(), Bytes::new());
         for attribute in self.keys.attributes() {
             let KeyAttribute { name, type_name } = attribute;
             let value = attribute.of(item).ok_or_else(|| match item.get(name) {
@@ -155,10 +152,7 @@ impl Table {
     pub(crate) fn stream_address(&self, item: &Address, cluster: &str) -> Option<Address> {
         let prefix = self.stream_prefix(self.enabled_stream()?, cluster);
         let key = [prefix.as_bytes(), &item.key[self.item_prefix().len()..]].concat();
-        Some(Address {
-            key: key.into(),
-            ..item.clone()
-        })
+        Some(Address::new(&item.keyspace, key.into(), item.sort.clone()))
     }
 
     /// Checks a whole item, except for its primary key.

@@ -11,13 +11,14 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::unstable::transaction::Verdict;
+use hansa_node::unstable::endpoint::Access;
 use hansa_proto::v1::ReplyHeader;
 
 use super::markers::is_applied;
 use super::{Images, Mutation, Returned};
 use crate::error::{Error, Result};
 use crate::limits::CLIENT_TOKEN_LASTS;
-use crate::native::{Access, Native, SingleUseId};
+use crate::native::{Native, SingleUseId};
 use crate::retries::WriteId;
 
 /// The native writes of one attempt. The first one often fails only because the local replica lags.
@@ -47,7 +48,7 @@ pub(super) async fn find(
     if let Some((claimant, row)) = mutation.marker(&native.node)?
         && is_applied(&native.get_internal(&row, false).await?)
     {
-        let rows = vec![(row.into(), Access::Read)];
+        let rows = vec![(row, Access::Read)];
         let read = native.transact(rows, 0, |_| Verdict::Commit(vec![None]));
         let (values, header) = read.await?;
         if let Some(item) = claimant.check(&values)? {
@@ -90,9 +91,9 @@ async fn images_at(native: &Native, mutation: &Mutation, etag: Bytes) -> Result<
         Returned::Nothing => mutation.encoded.clone(),
         Returned::Old => return Err(lost()),
         Returned::New => {
-            let (address, within) = (mutation.address.clone(), native.time_left());
-            let node = &native.node;
-            let value = node.value_at(&address.keyspace, address.key, address.sort, etag, within);
+            let value = native
+                .node
+                .value_at(&mutation.address, etag, native.time_left());
             let value = value.await.ok().flatten().ok_or_else(lost)?;
             mutation.image_of(value.as_ref())?.map(|it| it.1)
         }

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{InternalRow, LocalNode};
+use hansa_node::unstable::endpoint::{Address, LocalNode};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, ensure};
@@ -28,9 +28,9 @@ struct Rejection {
 }
 
 /// The marker row with this ID.
-pub(super) fn row(keyspace: &str, shard: u16, id: u128) -> InternalRow {
+pub(super) fn row(keyspace: &str, shard: u16, id: u128) -> Address {
     let name = [&b"m"[..], &id.to_be_bytes()].concat();
-    InternalRow::new(keyspace, shard, name.into())
+    Address::internal(keyspace, shard, name.into())
 }
 
 /// Whether the value of a marker says that some request was applied. That is final, so any replica can prove it.

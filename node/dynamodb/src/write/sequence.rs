@@ -8,14 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::Failure;
+use hansa_node::unstable::endpoint::{Access, Failure};
 use hansa_proto::v1::ReplyHeader;
 
 use super::markers::Claimant;
 use super::{Effect, Images, Mutation};
 use crate::error::{Error, Result};
 use crate::limits::STORED_BYTES_MAX;
-use crate::native::{Access, Native};
+use crate::native::Native;
 use crate::streams::recording::Recording;
 
 /// The results of the first mutations, and the writes to all rows.
@@ -37,11 +37,11 @@ pub(super) async fn commit(
         mutations: Vec::new(),
         recording: Recording::new(node, &first.table, &first.address)?,
     };
-    let item = (first.address.clone().into(), Access::Update);
+    let item = (first.address.clone(), Access::Update);
     let mut rows: Vec<_> = once(item).chain(sequence.recording.rows()).collect();
     for mutation in mutations {
         let (claimant, row) = mutation.marker(node)?.unzip();
-        rows.extend(row.map(|it| (it.into(), Access::Update)));
+        rows.extend(row.map(|it| (it, Access::Update)));
         sequence.mutations.push((mutation, claimant));
     }
     // An error commits nothing, which confirms the values that caused it.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::unstable::endpoint::{Access, Address, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::markers::{self, Claimant, is_applied};
@@ -15,8 +15,8 @@ use crate::catalog::rows::{DEFAULT_KEYSPACE, REGIONAL_KEYSPACE};
 use crate::digest::digest;
 use crate::error::Result;
 use crate::format::{FormatHistory, OldMarkers};
-use crate::native::{Access, Native, Row, at};
-use crate::table::{Address, Table};
+use crate::native::{Native, at};
+use crate::table::Table;
 
 /// The time for a transaction on the markers alone, also if the request's time is over.
 const SETTLE_WITHIN: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct Token {
     pub(super) claimant: Claimant,
-    pub(super) rows: Vec<(Row, Access)>,
+    pub(super) rows: Vec<(Address, Access)>,
     /// Whether the nearest replicas show that a request with this token was applied.
     pub(super) is_used: bool,
 }
@@ -49,14 +49,10 @@ async fn markers_in(
     keyspace: &str,
     key: &Bytes,
     format: &FormatHistory,
-) -> Result<(Vec<(Row, Access)>, bool)> {
+) -> Result<(Vec<(Address, Access)>, bool)> {
     let writes_format_5 = native.node.writes_format_5();
     let old_markers = format.old_markers(writes_format_5);
-    let old = Address {
-        keyspace: keyspace.to_owned(),
-        key: key.clone(),
-        sort: Bytes::new(),
-    };
+    let old = Address::new(keyspace, key.clone(), Bytes::new());
     let new = match writes_format_5 {
         true => Some(markers::row(
             keyspace,
@@ -84,8 +80,8 @@ async fn markers_in(
         }
     };
     let (has_old, has_new) = try_join(read_old, read_new).await?;
-    let old = (has_old || old_markers == OldMarkers::InUse).then_some(Row::Ordinary(old));
-    let rows = old.into_iter().chain(new.map(Row::Internal));
+    let old = (has_old || old_markers == OldMarkers::InUse).then_some(old);
+    let rows = old.into_iter().chain(new);
     Ok((
         rows.map(|it| (it, Access::Update)).collect(),
         has_old || has_new,
@@ -116,7 +112,7 @@ impl Token {
 
     /// Whether the markers can record a rejection, which stored format 4 cannot.
     pub(super) fn can_reject(&self) -> bool {
-        self.rows.iter().any(|it| matches!(it.0, Row::Internal(_)))
+        self.rows.iter().any(|it| it.0.is_internal())
     }
 
     pub(super) fn applied(&self) -> Vec<Option<Write>> {
@@ -125,7 +121,7 @@ impl Token {
 
     pub(super) fn rejected(&self, before_ms: u64) -> Result<Vec<Option<Write>>> {
         let write = self.claimant.rejected(before_ms)?;
-        let to = |it: &(Row, Access)| matches!(it.0, Row::Internal(_)).then(|| write.clone());
+        let to = |it: &(Address, Access)| it.0.is_internal().then(|| write.clone());
         Ok(self.rows.iter().map(to).collect())
     }
 

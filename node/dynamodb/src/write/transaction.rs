@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{Failure, LocalNode};
+use hansa_node::unstable::endpoint::{Access, Address, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::{Change, Effect, Images, Mutation, Token, Writers};
 use crate::error::{Error, Result, ensure, invalid};
 use crate::item::Item;
 use crate::limits::{TRANSACTION_BYTES_MAX, WRITE_COPIES};
-use crate::native::{Access, Native, at};
+use crate::native::{Native, at};
 use crate::streams::recording::Recording;
-use crate::table::{Address, Table};
+use crate::table::Table;
 
 pub(crate) type Rebuild = Box<dyn Fn(Arc<Table>) -> Result<Mutation> + Send + Sync>;
 
@@ -229,10 +229,7 @@ impl Transaction {
             .filter(|it| it.access != Access::Read)
             .map(|it| writers.enter(&it.address))
             .collect();
-        let items = self
-            .steps
-            .iter()
-            .map(|it| (it.address.clone().into(), it.access));
+        let items = self.steps.iter().map(|it| (it.address.clone(), it.access));
         let rows = items
             .chain(self.recordings.iter().flat_map(Recording::rows))
             .chain(self.token.iter().flat_map(|it| it.rows.clone()))

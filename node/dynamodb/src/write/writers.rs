@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hansa_node::unstable::endpoint::Address;
 use hansa_proto::v1::ReplyHeader;
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use super::{Images, Mutation, Returned, earlier, sequence};
 use crate::error::Result;
 use crate::lock::lock;
 use crate::native::Native;
-use crate::table::Address;
 
 /// How long an item counts as busy after concurrent writes. They get their replies together, and the first client to return would
 /// otherwise delay the others with a compare-and-set.
@@ -220,11 +220,7 @@ mod tests {
     use super::*;
 
     fn address(key: &'static str) -> Address {
-        Address {
-            keyspace: "dynamodb".to_owned(),
-            key: key.into(),
-            sort: Bytes::new(),
-        }
+        Address::new("dynamodb", key.into(), Bytes::new())
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use hansa_node::unstable::Verb;
+use hansa_node::unstable::endpoint::Address;
 
 use super::check_progress;
 use crate::call::{Call, end};
@@ -17,7 +18,7 @@ use crate::limits::{BATCH_GET_BYTES_MAX, REQUEST_WITHIN, STORED_BYTES_MAX};
 use crate::native::{Native, Version};
 use crate::operations::get::{GetRequest, select};
 use crate::parsing::{Deferred, process_json};
-use crate::table::{Address, Table};
+use crate::table::Table;
 
 /// The most keys in a later round. Their charge is half of the budget's part for replies, and leaves the rest to other callers.
 const ROUND_KEYS_MAX: usize = 16;

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::FORMAT_5;
-use hansa_consistency::key::{Row, ShardId, shard_of};
+use hansa_consistency::key::{Row, shard_of};
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
@@ -19,31 +19,12 @@ use hansa_proto::v1;
 use tokio::time::Instant;
 
 use super::operations::caller;
-use super::{Client, LocalNode};
+use super::{Address, Client, LocalNode};
 use crate::failure::Failure;
 
 /// The start of the names of the internal rows that belong to a client's write. Only those are merged with the late writes of an evicted
 /// region, because the endpoint has replaced its other state by then.
 pub const MERGED_ROW_PREFIX: &[u8] = b"r";
-
-/// The address of an internal row.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct InternalRow {
-    keyspace: String,
-    shard: u16,
-    name: Bytes,
-}
-
-impl InternalRow {
-    /// Names a row in the shard with the index `shard`. The name cannot collide with the node's own internal rows.
-    pub fn new(keyspace: &str, shard: u16, name: Bytes) -> InternalRow {
-        InternalRow {
-            keyspace: keyspace.to_owned(),
-            shard,
-            name,
-        }
-    }
-}
 
 /// A version of an internal row, from a change stream.
 #[derive(Debug)]
@@ -93,16 +74,6 @@ fn wrong_answer() -> Failure {
 }
 
 impl LocalNode {
-    pub(super) fn resolve(&self, row: &InternalRow) -> Result<Row, Failure> {
-        let (keyspace, index) = (self.local_keyspace(&row.keyspace)?, row.shard);
-        let shards = self.0.target(&row.keyspace)?.policy.shards;
-        if index >= shards {
-            let message = format!("shard {index} does not exist; the keyspace has {shards} shards");
-            return Err(Failure::invalid("shard", message));
-        }
-        Ok(Row::of_endpoint(ShardId { keyspace, index }, &row.name))
-    }
-
     pub(super) async fn require_format_5(&self, deadline: Duration) -> Result<(), Failure> {
         if self.0.writes_format_5() || self.0.await_format(FORMAT_5, deadline).await? {
             return Ok(());
@@ -146,7 +117,7 @@ impl LocalNode {
     pub fn get_internal(
         &self,
         client: Option<&Client>,
-        row: &InternalRow,
+        row: &Address,
         is_strong: bool,
         within: Duration,
     ) -> BoxFuture<'_, Result<Observed, Failure>> {
@@ -163,7 +134,7 @@ impl LocalNode {
     /// condition failed. The value never expires if `ttl` is zero.
     pub fn swap_internal(
         &self,
-        row: &InternalRow,
+        row: &Address,
         old: &Observed,
         value: Bytes,
         ttl: Duration,
@@ -249,19 +220,15 @@ impl LocalNode {
 
     /// The value that an ordinary register had at `etag`, or `Some(None)` if it had no value. Returns `None` if neither the row nor the
     /// change history has that version. Fails at the deadline if the version could still arrive from a region that lags.
-    pub fn value_at(
-        &self,
-        keyspace: &str,
-        key: Bytes,
-        sort: Bytes,
+    pub fn value_at<'a>(
+        &'a self,
+        address: &'a Address,
         etag: Bytes,
         within: Duration,
-    ) -> BoxFuture<'_, Result<Option<Option<Bytes>>, Failure>> {
-        let keyspace = keyspace.to_owned();
+    ) -> BoxFuture<'a, Result<Option<Option<Bytes>>, Failure>> {
         let served = async move {
             let deadline = Instant::now() + within;
-            self.local_keyspace(&keyspace)?;
-            let row = self.0.target(&keyspace)?.row(&key, &sort, None, None)?;
+            let (keyspace, row) = (&address.keyspace, self.resolve(address)?);
             // The etag of a row that was never written is empty, and the etag of an expired value has a suffix.
             if etag.is_empty() || etag.len() > STAMP_BYTES {
                 return Ok(Some(None));
@@ -275,7 +242,7 @@ impl LocalNode {
                 return Ok(Some(current.value));
             }
             self.0
-                .find_version(&keyspace, (&row, &etag), (written, read_at), deadline)
+                .find_version(keyspace, (&row, &etag), (written, read_at), deadline)
                 .await
         };
         caller(None).scope(served).boxed()

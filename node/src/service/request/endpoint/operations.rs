@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::key::{KeyspaceId, Row, ShardId};
 use hansa_consistency::request::Found;
 use hansa_consistency::unstable::transaction::{
     Call, Observed, TRANSACTION_BYTES_MAX, Target, TransactionNumber, Verdict,
@@ -16,7 +16,7 @@ use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Client, InternalRow, LocalNode};
+use super::{Client, LocalNode};
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::residency::permits;
@@ -30,54 +30,54 @@ const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
 
 type Evaluate = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
 
-/// A register of a transaction.
-#[derive(Clone, Debug)]
-pub struct TransactionRow {
-    name: RowName,
-    is_read: bool,
-    may_write: bool,
+/// The location of a register, which is an ordinary row or an internal row (`internal.rs`).
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Address {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    /// The partition key, or the name of an internal row.
+    pub key: Bytes,
+    /// The sort key. An internal row does not have one.
+    pub sort: Bytes,
+    /// The index of an internal row's shard.
+    internal_shard: Option<u16>,
 }
 
-#[derive(Clone, Debug)]
-enum RowName {
-    Item {
-        keyspace: String,
-        key: Bytes,
-        sort: Bytes,
-    },
-    Internal(InternalRow),
+impl Address {
+    /// Names an ordinary row.
+    pub fn new(keyspace: &str, key: Bytes, sort: Bytes) -> Address {
+        Address {
+            keyspace: keyspace.to_owned(),
+            key,
+            sort,
+            internal_shard: None,
+        }
+    }
+
+    /// Names an internal row in the shard with the index `shard`. The name cannot collide with the node's own internal rows.
+    pub fn internal(keyspace: &str, shard: u16, name: Bytes) -> Address {
+        Address {
+            internal_shard: Some(shard),
+            ..Address::new(keyspace, name, Bytes::new())
+        }
+    }
+
+    /// Whether the row is an internal row.
+    pub fn is_internal(&self) -> bool {
+        self.internal_shard.is_some()
+    }
 }
 
-impl TransactionRow {
-    /// Names a row. `may_write` must be true if the transaction can change it.
-    pub fn new(keyspace: &str, key: Bytes, sort: Bytes, may_write: bool) -> TransactionRow {
-        TransactionRow {
-            name: RowName::Item {
-                keyspace: keyspace.to_owned(),
-                key,
-                sort,
-            },
-            is_read: true,
-            may_write,
-        }
-    }
-
-    /// Names an internal row. The cluster must write stored format 5.
-    pub fn internal(row: InternalRow, may_write: bool) -> TransactionRow {
-        TransactionRow {
-            name: RowName::Internal(row),
-            is_read: true,
-            may_write,
-        }
-    }
-
-    /// Makes the transaction independent of the row's value. The row then appears as absent.
-    pub fn unread(self) -> TransactionRow {
-        TransactionRow {
-            is_read: false,
-            ..self
-        }
-    }
+/// How a transaction uses a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Access {
+    /// The row is only read.
+    Read,
+    /// The row is read, and may be written.
+    Update,
+    /// The row may be written, and is not read. It appears as absent.
+    Replace,
 }
 
 /// A value from a change stream.
@@ -124,6 +124,21 @@ impl LocalNode {
                 names.holder_names(id),
             )),
         }
+    }
+
+    /// Validates an address, and converts it to the core's name of the row.
+    pub(super) fn resolve(&self, address: &Address) -> Result<Row, Failure> {
+        let keyspace = self.local_keyspace(&address.keyspace)?;
+        let target = self.0.target(&address.keyspace)?;
+        let Some(index) = address.internal_shard else {
+            return target.row(&address.key, &address.sort, None, None);
+        };
+        let shards = target.policy.shards;
+        if index >= shards {
+            let message = format!("shard {index} does not exist; the keyspace has {shards} shards");
+            return Err(Failure::invalid("shard", message));
+        }
+        Ok(Row::of_endpoint(ShardId { keyspace, index }, &address.key))
     }
 
     /// The value for `issued_hlc` in a new request ID.
@@ -183,32 +198,21 @@ impl LocalNode {
     pub fn transact(
         &self,
         client: Option<&Client>,
-        rows: Vec<TransactionRow>,
+        rows: Vec<(Address, Access)>,
         bytes: usize,
         within: Duration,
         mut evaluate: Evaluate,
     ) -> BoxFuture<'_, Result<(Vec<Observed>, v1::ReplyHeader), Failure>> {
         let served = async move {
             let (edge, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
-            for it in &rows {
-                let row = match &it.name {
-                    RowName::Item {
-                        keyspace,
-                        key,
-                        sort,
-                    } => {
-                        self.local_keyspace(keyspace)?;
-                        edge.target(keyspace)?.row(key, sort, None, None)?
-                    }
-                    RowName::Internal(row) => {
-                        self.require_format_5(edge.after(within)).await?;
-                        self.resolve(row)?
-                    }
-                };
+            for (address, access) in &rows {
+                if address.is_internal() {
+                    self.require_format_5(edge.after(within)).await?;
+                }
                 targets.push(Target {
-                    row,
-                    reads: it.is_read,
-                    writes: it.may_write,
+                    row: self.resolve(address)?,
+                    reads: *access != Access::Replace,
+                    writes: *access != Access::Read,
                 });
             }
             let first = targets.first().map(|it| it.row.shard().keyspace);
