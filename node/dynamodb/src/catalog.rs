@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::transaction::Observed;
 use hansa_node::unstable::endpoint::LocalNode;
 use hansa_proto::v1::Level;
 use tokio::sync::watch;
@@ -27,7 +28,7 @@ use self::rows::{Kind, address};
 use crate::error::{Error, IN_USE, LIMIT_EXCEEDED, Result, ensure, invalid};
 use crate::limits::TABLES_MAX;
 use crate::lock::lock;
-use crate::native::{Native, Swap, Version, at};
+use crate::native::{Native, Swap, at};
 use crate::table::{Status, Table};
 
 /// How long a request waits for the catalog's quorum if it could also use the local replica.
@@ -198,10 +199,10 @@ impl Catalog {
         &self,
         native: &Native,
         name: &str,
-    ) -> Result<(Option<Arc<Table>>, Version)> {
+    ) -> Result<(Option<Arc<Table>>, Observed)> {
         self.check_initialized()?;
         let reloads = lock(&self.copy).reloads;
-        let version = native
+        let (version, _) = native
             .get(&address(Kind::Table, name), at(Level::Strong))
             .await?;
         let table = version
@@ -228,7 +229,7 @@ impl Catalog {
         &self,
         native: &Native,
         name: &str,
-        old: &Version,
+        old: &Observed,
         new: Option<&Table>,
     ) -> Result<bool> {
         let (reloads, value) = (lock(&self.copy).reloads, new.map(rows::encode).transpose()?);
@@ -236,7 +237,7 @@ impl Catalog {
             native
                 .swap(&address(Kind::Table, name), old, value, Duration::ZERO)
                 .await?,
-            Swap::Done(_)
+            Swap::Done(..)
         );
         if is_done {
             self.remember(reloads, name, new.cloned().map(Arc::new));
@@ -255,7 +256,7 @@ impl Catalog {
             )
         );
         let is_new = self
-            .replace(native, &table.name, &Version::default(), Some(table))
+            .replace(native, &table.name, &Observed::default(), Some(table))
             .await?;
         ensure!(
             is_new,

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
 use hansa_consistency::unstable::Reason;
-use hansa_node::unstable::endpoint::{Address, LocalNode};
-use hansa_proto::v1::pipe_request::Body;
+use hansa_consistency::unstable::transaction::Observed;
+use hansa_node::unstable::endpoint::{Address, LocalNode, Page, Query};
 use hansa_proto::v1::{self, Level};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -27,7 +27,7 @@ use crate::future_times::is_future;
 use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
 use crate::lock::lock;
-use crate::native::{Native, Page, Swap, Version, at, value_of};
+use crate::native::{Native, Swap, at, value_of};
 use crate::table::{Status, Table, decode};
 use crate::write::{Change, Mutation, Writers};
 
@@ -168,7 +168,7 @@ impl Maintenance {
         let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
         let began = Instant::now();
         if let Swap::Stale(_) = Native::new(&self.node)
-            .swap(&row, &Version::default(), value.clone(), RESERVATION_LASTS)
+            .swap(&row, &Observed::default(), value.clone(), RESERVATION_LASTS)
             .await?
         {
             return Ok(());
@@ -192,7 +192,7 @@ impl Maintenance {
 
     /// Reads a page, and then rests for as long as that took, up to [`REST_MAX`], which leaves most of the node to its clients.
     async fn page(&self, table: &Table, prefix: String, token: Bytes) -> Result<(Page, Duration)> {
-        let scan = Body::Scan(v1::ScanRequest {
+        let scan = Query::Scan(v1::ScanRequest {
             keyspace: table.keyspace.clone(),
             key_prefix: prefix.into(),
             ..Default::default()

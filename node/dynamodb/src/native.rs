@@ -1,15 +1,15 @@
-//! Typed native operations that share one client and one deadline.
+//! The node's operations with the client, the deadline and the memory charge of one request. Writes also get request IDs and retries.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::register::Expect;
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
 use hansa_consistency::unstable::{Reason, SINGLE_USE_SEQ};
-use hansa_node::unstable::endpoint::{Access, Address, Client, Failure, LocalNode};
-use hansa_proto::v1::compare_and_set_request::Expect;
-use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body;
+use hansa_node::unstable::endpoint::{Access, Address, Client, Failure, LocalNode, Page, Query};
 use hansa_proto::v1::{self, Level};
 
 use crate::error::{Error, Result, ensure};
@@ -55,33 +55,17 @@ pub(crate) struct SingleUseId {
     pub(crate) issued: u64,
 }
 
-/// One version of a row. The default is an absent row.
-#[derive(Clone, Default)]
-pub(crate) struct Version {
-    pub(crate) value: Option<Bytes>,
-    pub(crate) etag: Bytes,
-    pub(crate) header: v1::ReplyHeader,
-}
-
-impl Version {
-    /// The size of the value.
-    pub(crate) fn bytes(&self) -> usize {
-        self.value.as_ref().map_or(0, Bytes::len)
-    }
-}
-
+/// The outcome of a write.
 pub(crate) enum Swap {
-    Done(v1::ReplyHeader),
+    /// The write was applied, and has given the row this etag.
+    Done(Bytes, v1::ReplyHeader),
     /// The row has another version, which is given if it could be read.
-    Stale(Option<Version>),
+    Stale(Option<(Observed, v1::ReplyHeader)>),
 }
 
-/// A page of a scan or of an index query.
-pub(crate) struct Page {
-    pub(crate) rows: Vec<v1::ScanRow>,
-    /// Empty on the last page.
-    pub(crate) next: Bytes,
-    pub(crate) header: v1::ReplyHeader,
+/// The size of a version's value.
+pub(crate) fn bytes_of(version: &Observed) -> usize {
+    version.value.as_ref().map_or(0, Bytes::len)
 }
 
 pub(crate) fn value_of(row: &v1::ScanRow) -> &[u8] {
@@ -96,10 +80,6 @@ pub(crate) fn at(level: Level) -> v1::RequestOptions {
         level: level.into(),
         ..v1::RequestOptions::default()
     }
-}
-
-fn unexpected() -> Error {
-    Error::internal("internal error: the node returned an unexpected kind of reply")
 }
 
 impl Native {
@@ -125,39 +105,46 @@ impl Native {
         }
     }
 
-    pub(crate) fn timed(&self, options: v1::RequestOptions) -> Result<Option<v1::RequestOptions>> {
+    fn timed(&self, options: v1::RequestOptions) -> Result<v1::RequestOptions> {
         let deadline_ms = self.time_left().as_millis() as u32;
         ensure!(deadline_ms > 0, Error::timed_out());
-        Ok(Some(v1::RequestOptions {
+        Ok(v1::RequestOptions {
             deadline_ms,
             ..options
-        }))
+        })
     }
 
     /// Runs a read within the memory budget. If its result does not fit, the read waits for `wait_for` bytes and runs again.
-    async fn read(
+    async fn read<'a, T>(
         &self,
-        request: &(dyn Fn() -> Result<Body> + Sync),
+        options: v1::RequestOptions,
         wait_for: usize,
-    ) -> Result<Reply> {
+        start: impl Fn(v1::RequestOptions) -> BoxFuture<'a, std::result::Result<T, Failure>>,
+    ) -> Result<T> {
         if let (Some(client), Some(memory)) = (&self.client, &self.memory) {
-            let body = request()?;
-            if let Some(reply) = self.node.try_read(client, body).await? {
-                return Ok(reply);
+            let read = start(self.timed(options.clone())?);
+            if let Some(result) = self.node.try_read(client, read).await? {
+                return Ok(result);
             }
             memory.wait_for(wait_for).await?;
         }
-        let body = request()?;
-        Ok(self.node.call(self.client.as_ref(), body).await?)
+        let read = start(self.timed(options)?);
+        Ok(read.await?)
     }
 
+    /// Reads a row. The read of an internal row is not charged to the memory budget.
     pub(crate) async fn get(
         &self,
         address: &Address,
         options: v1::RequestOptions,
-    ) -> Result<Version> {
-        let request = || self.get_request(address, options.clone());
-        version_of(self.read(&request, READ_BYTES).await?)
+    ) -> Result<(Observed, v1::ReplyHeader)> {
+        let (node, client) = (&self.node, self.client.as_ref());
+        let start = move |options| node.get(client, address, options);
+        if address.is_internal() {
+            let read = start(self.timed(options)?);
+            return Ok(read.await?);
+        }
+        self.read(options, READ_BYTES, start).await
     }
 
     /// Reads one of many rows that the request keeps, and adds the size of its value to the request's memory. Returns `None`, without
@@ -166,73 +153,29 @@ impl Native {
         &self,
         address: &Address,
         options: v1::RequestOptions,
-    ) -> Result<Option<Version>> {
+    ) -> Result<Option<(Observed, v1::ReplyHeader)>> {
         let (Some(client), Some(memory)) = (&self.client, &self.memory) else {
             return self.get(address, options).await.map(Some);
         };
-        let body = self.get_request(address, options)?;
-        let reply = self.node.try_read(client, body).await?;
-        let version = reply.map(version_of).transpose()?;
-        Ok(version.filter(|it| memory.try_add(it.bytes())))
+        let read = self.node.get(Some(client), address, self.timed(options)?);
+        let result = self.node.try_read(client, read).await?;
+        Ok(result.filter(|(version, _)| memory.try_add(bytes_of(version))))
     }
 
-    fn get_request(&self, address: &Address, options: v1::RequestOptions) -> Result<Body> {
-        let Address {
-            keyspace,
-            key,
-            sort,
-            ..
-        } = address.clone();
-        Ok(Body::Get(v1::GetRequest {
-            keyspace,
-            key,
-            sort,
-            options: self.timed(options)?,
-            ..Default::default()
-        }))
-    }
-
-    pub(crate) async fn get_internal(&self, row: &Address, is_strong: bool) -> Result<Observed> {
-        let (client, within) = (self.client.as_ref(), self.time_left());
-        ensure!(!within.is_zero(), Error::timed_out());
-        Ok(self
-            .node
-            .get_internal(client, row, is_strong, within)
-            .await?)
-    }
-
-    /// Reads a page of `query`, which is a scan or an index query.
     pub(crate) async fn page(
         &self,
-        query: &Body,
+        query: &Query,
         token: Bytes,
         size: u32,
         options: v1::RequestOptions,
     ) -> Result<Page> {
-        let request = || -> Result<Body> {
-            let position = (token.clone(), size, self.timed(options.clone())?);
-            let mut query = query.clone();
-            match &mut query {
-                Body::Scan(it) => (it.page_token, it.page_size, it.options) = position,
-                Body::QueryIndex(it) => (it.page_token, it.page_size, it.options) = position,
-                _ => return Err(unexpected()),
-            }
-            Ok(query)
-        };
         let wait_for = match options.level() {
             Level::Strong => STRONG_PAGE_BYTES,
             _ => READ_BYTES,
         };
-        let (rows, next, header) = match self.read(&request, wait_for).await? {
-            Reply::Scan(it) => (it.rows, it.next_page_token, it.header),
-            Reply::QueryIndex(it) => (it.rows, it.next_page_token, it.header),
-            _ => return Err(unexpected()),
-        };
-        Ok(Page {
-            rows,
-            next,
-            header: header.unwrap_or_default(),
-        })
+        let (node, client) = (&self.node, self.client.as_ref());
+        let start = move |options| node.page(client, query, token.clone(), size, options);
+        self.read(options, wait_for, start).await
     }
 
     /// Writes or deletes a row without a condition. A `ttl` of zero means none.
@@ -242,35 +185,12 @@ impl Native {
         value: Option<Bytes>,
         ttl: Duration,
     ) -> Result<v1::ReplyHeader> {
-        let request = |options| {
-            let Address {
-                keyspace,
-                key,
-                sort,
-                ..
-            } = address.clone();
-            match value.clone() {
-                Some(value) => Body::Put(v1::PutRequest {
-                    keyspace,
-                    key,
-                    sort,
-                    value,
-                    options,
-                    ttl_ms: ttl.as_millis() as u64,
-                    ..Default::default()
-                }),
-                None => Body::Delete(v1::DeleteRequest {
-                    keyspace,
-                    key,
-                    sort,
-                    options,
-                    ..Default::default()
-                }),
-            }
-        };
-        match self.write(&request).await?.0 {
-            Swap::Done(header) => Ok(header),
-            Swap::Stale(_) => Err(unexpected()),
+        match self.write(address, None, value, ttl).await? {
+            Swap::Done(_, header) => Ok(header),
+            // A probe has used the request ID first.
+            Swap::Stale(_) => Err(Error::internal(
+                "internal error: the node returned an unexpected kind of reply",
+            )),
         }
     }
 
@@ -278,34 +198,15 @@ impl Native {
     pub(crate) async fn swap(
         &self,
         address: &Address,
-        old: &Version,
+        old: &Observed,
         value: Option<Bytes>,
         ttl: Duration,
     ) -> Result<Swap> {
-        let request = |options| {
-            let Address {
-                keyspace,
-                key,
-                sort,
-                ..
-            } = address.clone();
-            let expect = Some(match old.value {
-                Some(_) => Expect::ExpectEtag(old.etag.clone()),
-                None => Expect::ExpectAbsent(true),
-            });
-            let (value, ttl_ms) = (value.clone(), ttl.as_millis() as u64);
-            Body::CompareAndSet(v1::CompareAndSetRequest {
-                keyspace,
-                key,
-                sort,
-                expect,
-                value,
-                options,
-                ttl_ms,
-                ..Default::default()
-            })
+        let expect = match old.value {
+            Some(_) => Expect::Etag(old.etag.clone()),
+            None => Expect::Absent,
         };
-        Ok(self.write(&request).await?.0)
+        self.write(address, Some(expect), value, ttl).await
     }
 
     /// Returns the etag and the header of the write that had this ID. If there was none, the row will reject a write with the ID.
@@ -320,27 +221,30 @@ impl Native {
         };
         // No row has this value.
         let impossible = Bytes::copy_from_slice(&rand::random::<u128>().to_be_bytes());
-        let request = |options| {
-            Body::CompareAndSet(v1::CompareAndSetRequest {
-                keyspace: address.keyspace.clone(),
-                key: address.key.clone(),
-                sort: address.sort.clone(),
-                expect: Some(Expect::ExpectValue(impossible.clone())),
-                options,
-                ..Default::default()
-            })
-        };
-        Ok(match native.write(&request).await? {
-            (Swap::Done(header), etag) => Some((etag, header)),
-            (Swap::Stale(_), _) => None,
+        let expect = Some(Expect::Value(impossible));
+        let outcome = native.write(address, expect, None, Duration::ZERO).await?;
+        Ok(match outcome {
+            Swap::Done(etag, header) => Some((etag, header)),
+            Swap::Stale(_) => None,
         })
     }
 
-    /// Sends a strong write, and repeats it under the same request ID while its outcome is unknown. Also returns the new etag.
+    /// Sends a strong write, and repeats it under the same request ID while its outcome is unknown. The write of an internal row is sent
+    /// once, without an ID.
     async fn write(
         &self,
-        request: &(dyn Fn(Option<v1::RequestOptions>) -> Body + Sync),
-    ) -> Result<(Swap, Bytes)> {
+        address: &Address,
+        expect: Option<Expect>,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> Result<Swap> {
+        let (node, client) = (&self.node, self.client.as_ref());
+        let send =
+            move |options| node.write(client, address, expect.clone(), value.clone(), ttl, options);
+        if address.is_internal() {
+            let write = send(self.timed(at(Level::Strong))?);
+            return outcome_of(write.await);
+        }
         let (session, seq) = match self.request_id {
             Some(id) => (id.session, SINGLE_USE_SEQ),
             None => lock(&IDLE_SESSIONS)
@@ -362,7 +266,7 @@ impl Native {
                 ..at(Level::Strong)
             })
         {
-            match outcome_of(self.node.call(self.client.as_ref(), request(options)).await) {
+            match outcome_of(send(options).await) {
                 // The rejection of a retry says nothing about the first attempt.
                 Err(error) if error.may_have_applied() || doubt.is_some() => {
                     doubt = doubt.or(Some(error))
@@ -436,47 +340,28 @@ impl Native {
     }
 }
 
-fn version_of(reply: Reply) -> Result<Version> {
-    let Reply::Get(reply) = reply else {
-        return Err(unexpected());
-    };
-    let value = match reply.content {
-        Some(v1::get_reply::Content::Value(value)) if reply.found => Some(value),
-        _ => None,
-    };
-    Ok(Version {
-        value,
-        etag: reply.etag,
-        header: reply.header.unwrap_or_default(),
-    })
-}
-
-fn outcome_of(result: std::result::Result<Reply, Failure>) -> Result<(Swap, Bytes)> {
-    let (header, etag) = match result {
-        Ok(Reply::Put(it)) => (it.header, it.etag),
-        Ok(Reply::Delete(it)) => (it.header, Bytes::new()),
-        Ok(Reply::CompareAndSet(it)) => (it.header, it.etag),
-        Ok(_) => return Err(unexpected()),
-        Err(mut failure) if failure.has_reason(Reason::ConditionFailed) => {
-            let header = v1::ReplyHeader {
-                level: Level::Strong.into(),
-                session_token: Bytes::copy_from_slice(&failure.session_token),
-                ..Default::default()
-            };
-            let current = failure.take_current().map(|row| {
-                let value = match row.content {
-                    Some(v1::batch_row::Content::Value(value)) if row.found => Some(value),
-                    _ => None,
-                };
-                Version {
-                    value,
-                    etag: row.etag,
-                    header,
-                }
-            });
-            return Ok((Swap::Stale(current), Bytes::new()));
-        }
+/// Converts a failed condition to [`Swap::Stale`].
+fn outcome_of(result: std::result::Result<(Bytes, v1::ReplyHeader), Failure>) -> Result<Swap> {
+    let mut failure = match result {
+        Ok((etag, header)) => return Ok(Swap::Done(etag, header)),
+        Err(failure) if failure.has_reason(Reason::ConditionFailed) => failure,
         Err(failure) => return Err(failure.into()),
     };
-    Ok((Swap::Done(header.unwrap_or_default()), etag))
+    let Some(row) = failure.take_current() else {
+        return Ok(Swap::Stale(None));
+    };
+    let version = Observed {
+        value: match row.content {
+            Some(v1::batch_row::Content::Value(value)) if row.found => Some(value),
+            _ => None,
+        },
+        etag: row.etag,
+        expires_at: Hlc::from_ms(row.expires_at_ms),
+    };
+    let header = v1::ReplyHeader {
+        level: Level::Strong.into(),
+        session_token: Bytes::copy_from_slice(&failure.session_token),
+        ..Default::default()
+    };
+    Ok(Swap::Stale(Some((version, header))))
 }

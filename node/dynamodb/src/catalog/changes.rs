@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_proto::v1::pipe_request::Body;
+use hansa_node::unstable::endpoint::Query;
 use hansa_proto::v1::{Level, ScanRequest};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -49,7 +49,7 @@ impl Table {
                 }
             }
         }
-        let scan = Body::Scan(ScanRequest {
+        let scan = Query::Scan(ScanRequest {
             keyspace: self.keyspace.clone(),
             key_prefix: self.row_prefix().into(),
             ..Default::default()

@@ -16,8 +16,8 @@ use crate::native::{Native, at};
 use crate::table::Table;
 
 async fn version(native: &Native, level: Level) -> Result<(u64, Bytes)> {
-    let read = native.get(&address(Kind::Version, ""), at(level)).await?;
-    Ok((read.header.fence, read.etag))
+    let (read, header) = native.get(&address(Kind::Version, ""), at(level)).await?;
+    Ok((header.fence, read.etag))
 }
 
 impl Host for Catalog {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_node::unstable::endpoint::Address;
-use hansa_proto::v1::pipe_request::Body;
+use hansa_node::unstable::endpoint::{Address, Query};
 use hansa_proto::v1::{self, Level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -90,7 +89,7 @@ pub(crate) async fn read<T: DeserializeOwned>(
     name: &str,
     level: Level,
 ) -> Result<Option<T>> {
-    let version = native.get(&address(kind, name), at(level)).await?;
+    let (version, _) = native.get(&address(kind, name), at(level)).await?;
     version.value.as_deref().map(decode).transpose()
 }
 
@@ -113,7 +112,7 @@ pub(crate) async fn list<T: DeserializeOwned>(
     kind: Kind,
     level: Level,
 ) -> Result<Vec<T>> {
-    let scan = Body::Scan(v1::ScanRequest {
+    let scan = Query::Scan(v1::ScanRequest {
         keyspace: KEYSPACE.to_owned(),
         key: kind.key().into(),
         ..Default::default()

@@ -82,8 +82,8 @@ async fn read(
     let options = call.read_options(is_consistent);
     let admitted = call.admit(table, "get", options.level(), &[Verb::Get])?;
     let read = call.native.get(address, options).await;
-    let version = end(admitted, read)?;
-    call.note(&version.header);
+    let (version, header) = end(admitted, read)?;
+    call.note(&header);
     Ok(version.value)
 }
 

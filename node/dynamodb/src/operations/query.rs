@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_node::unstable::Verb;
+use hansa_node::unstable::endpoint::Query;
 use hansa_proto::v1;
-use hansa_proto::v1::pipe_request::Body;
 
 use self::key_condition::KeyCondition;
 use self::request::{PageOptions, PageRequest};
@@ -187,7 +187,7 @@ impl<'a> Source<'a> {
         self,
         call: &Call<'_>,
         options: &PageOptions,
-        query: &Body,
+        query: &Query,
         mut page: Page,
     ) -> Result<Page> {
         let (mut token, mut size, mut charged) = (Bytes::new(), 0, page.response.bytes());
@@ -240,9 +240,9 @@ impl<'a> Source<'a> {
         self,
         call: &Call<'_>,
         mut options: PageOptions,
-        query: Option<Body>,
+        query: Option<Query>,
     ) -> Result<Response> {
-        let command = if matches!(query, Some(Body::QueryIndex(_))) {
+        let command = if matches!(query, Some(Query::Index(_))) {
             "query_index"
         } else {
             "scan"
@@ -376,6 +376,6 @@ pub(super) async fn scan(call: &Call<'_>, request: PageRequest) -> Result<Respon
         ..Default::default()
     };
     source
-        .respond(call, options, (slice < slices).then_some(Body::Scan(scan)))
+        .respond(call, options, (slice < slices).then_some(Query::Scan(scan)))
         .await
 }

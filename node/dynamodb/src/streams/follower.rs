@@ -21,8 +21,9 @@ use super::order::Found;
 use super::rows::{
     Lease, Progress, RECORD_PREFIX, ROWS_LAST, RecordId, Search, Shard, decode_row, encode, slices,
 };
-use super::store::{self, NodeStore, STEP_WITHIN};
+use super::store::{self, NodeStore};
 use crate::error::{Error, Result};
+use crate::native::Swap;
 
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 
@@ -162,8 +163,9 @@ impl Follower<'_> {
             progress: self.saved.clone(),
         })?;
         let row = self.shard.lease().in_keyspace(keyspace);
-        let swap = node.swap_internal(&row, &self.lease, value.clone(), ROWS_LAST, STEP_WITHIN);
-        let Some(etag) = swap.await? else {
+        let native = self.store.native();
+        let swap = native.swap(&row, &self.lease, Some(value.clone()), ROWS_LAST);
+        let Swap::Done(etag, _) = swap.await? else {
             return Ok(false);
         };
         (self.lease.value, self.lease.etag) = (Some(value), etag);

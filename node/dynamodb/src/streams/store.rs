@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::native::{Native, at};
 
 /// The time limit of each operation of an appender. It is shorter than a lease.
-pub(super) const STEP_WITHIN: Duration = Duration::from_secs(4);
+const STEP_WITHIN: Duration = Duration::from_secs(4);
 
 /// Reads a row of a stream.
 pub(crate) async fn read(
@@ -24,9 +24,12 @@ pub(crate) async fn read(
     row: Name,
     is_strong: bool,
 ) -> Result<Observed> {
-    native
-        .get_internal(&row.in_keyspace(keyspace), is_strong)
-        .await
+    let level = match is_strong {
+        true => Level::Strong,
+        false => Level::Eventual,
+    };
+    let address = row.in_keyspace(keyspace);
+    Ok(native.get(&address, at(level)).await?.0)
 }
 
 fn transaction_of(etag: &[u8]) -> Option<u64> {
@@ -91,7 +94,7 @@ impl Store for NodeStore {
 
     async fn stamp(&self, write: &RegionalWrite) -> Result<Stamp> {
         let address = write.address(&self.keyspace)?;
-        let etag = self.native().get(&address, at(Level::Eventual)).await?.etag;
+        let (Observed { etag, .. }, _) = self.native().get(&address, at(Level::Eventual)).await?;
         Ok(Stamp {
             time: version::Stamp::version_and_time(&etag).map_or(0, |it| it.1.0),
             transaction: transaction_of(&etag),

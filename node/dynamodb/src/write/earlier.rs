@@ -12,13 +12,13 @@ use futures_util::future::join_all;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::unstable::transaction::Verdict;
 use hansa_node::unstable::endpoint::Access;
-use hansa_proto::v1::ReplyHeader;
+use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::markers::is_applied;
 use super::{Images, Mutation, Returned};
 use crate::error::{Error, Result};
 use crate::limits::CLIENT_TOKEN_LASTS;
-use crate::native::{Native, SingleUseId};
+use crate::native::{Native, SingleUseId, at};
 use crate::retries::WriteId;
 
 /// The native writes of one attempt. The first one often fails only because the local replica lags.
@@ -46,7 +46,7 @@ pub(super) async fn find(
 ) -> Result<Option<(Images, ReplyHeader)>> {
     // The item can be too busy for the transaction that would also find the marker.
     if let Some((claimant, row)) = mutation.marker(&native.node)?
-        && is_applied(&native.get_internal(&row, false).await?)
+        && is_applied(&native.get(&row, at(Level::Eventual)).await?.0)
     {
         let rows = vec![(row, Access::Read)];
         let read = native.transact(rows, 0, |_| Verdict::Commit(vec![None]));

@@ -8,7 +8,7 @@ use super::earlier::{SWAPS_MAX, request_id};
 use super::{Images, Mutation};
 use crate::error::Result;
 use crate::limits::WRITE_COPIES;
-use crate::native::{Native, Swap, at};
+use crate::native::{Native, Swap, at, bytes_of};
 
 /// The operations for a native write of a mutation. `swap` counts from 0.
 fn identified(native: &Native, mutation: &Mutation, swap: u32) -> Native {
@@ -47,11 +47,11 @@ pub(super) async fn commit_by_swap(
     let mut confirmed = None;
     loop {
         let is_confirmed = confirmed.is_some();
-        let version = match confirmed.take() {
-            Some(version) => version,
+        let (version, header) = match confirmed.take() {
+            Some(read) => read,
             None => native.get(address, at(Level::Eventual)).await?,
         };
-        let bytes = version.bytes();
+        let bytes = bytes_of(&version);
         let Some(version) = held.keep_or_wait(version, bytes).await? else {
             continue;
         };
@@ -62,14 +62,14 @@ pub(super) async fn commit_by_swap(
                 let native = identified(native, mutation, swaps);
                 let swap = native.swap(address, &version, effect.value, Duration::ZERO);
                 match swap.await? {
-                    Swap::Done(header) => return Ok(Some((images, header))),
+                    Swap::Done(_, header) => return Ok(Some((images, header))),
                     Swap::Stale(current) => {
                         swaps += 1;
                         current
                     }
                 }
             }
-            unchanged if is_confirmed => return Ok(Some((unchanged?.0, version.header))),
+            unchanged if is_confirmed => return Ok(Some((unchanged?.0, header))),
             _ => Some(native.get(address, at(Level::Strong)).await?),
         };
     }

@@ -67,16 +67,16 @@ async fn markers_in(
             _ => native
                 .get(&old, at(Level::Eventual))
                 .await
-                .map(|it| it.value.is_some()),
+                .map(|(it, _)| it.value.is_some()),
         }
     };
     let read_new = async {
         match &new {
             None => Ok(false),
             Some(row) => native
-                .get_internal(row, false)
+                .get(row, at(Level::Eventual))
                 .await
-                .map(|it| is_applied(&it)),
+                .map(|(it, _)| is_applied(&it)),
         }
     };
     let (has_old, has_new) = try_join(read_old, read_new).await?;

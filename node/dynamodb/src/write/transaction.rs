@@ -279,7 +279,7 @@ impl Transaction {
             let read = native.get(address, at(Level::Eventual)).await;
             let value = read
                 .ok()
-                .and_then(|it| it.value)
+                .and_then(|(it, _)| it.value)
                 .filter(|it| native.hold(WRITE_COPIES).try_cover(it.len()));
             let item = value.filter(|it| table.item_in(&address.key, &address.sort, it).is_ok());
             images.push(Images::replayed(item.unwrap_or_default()));

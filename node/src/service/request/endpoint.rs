@@ -22,7 +22,7 @@ use hansa_consistency::session::{Context, SessionToken};
 use hansa_proto::v1;
 
 pub use self::internal::{InternalPage, InternalValue, MERGED_ROW_PREFIX};
-pub use self::operations::{Access, Address, LoggedPage, LoggedValue};
+pub use self::operations::{Access, Address, LoggedPage, LoggedValue, Page, Query};
 pub use self::tables::Tables;
 use super::admission::Admission;
 pub use super::description::level_name;

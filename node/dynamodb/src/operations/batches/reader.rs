@@ -6,8 +6,10 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use hansa_consistency::unstable::transaction::Observed;
 use hansa_node::unstable::Verb;
 use hansa_node::unstable::endpoint::Address;
+use hansa_proto::v1::ReplyHeader;
 
 use super::check_progress;
 use crate::call::{Call, end};
@@ -15,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::expression::Projection;
 use crate::item::size_of;
 use crate::limits::{BATCH_GET_BYTES_MAX, REQUEST_WITHIN, STORED_BYTES_MAX};
-use crate::native::{Native, Version};
+use crate::native::{Native, bytes_of};
 use crate::operations::get::{GetRequest, select};
 use crate::parsing::{Deferred, process_json};
 use crate::table::Table;
@@ -73,7 +75,11 @@ pub(super) async fn read(call: &Call<'_>, keys: &[Key<'_>]) -> Result<Vec<Option
 }
 
 /// Reads a key. Unless the caller has charged the value, the result is `None` if the value does not fit.
-async fn fetch(call: &Call<'_>, key: &Key<'_>, is_charged: bool) -> Result<Option<Version>> {
+async fn fetch(
+    call: &Call<'_>,
+    key: &Key<'_>,
+    is_charged: bool,
+) -> Result<Option<(Observed, ReplyHeader)>> {
     let options = call.read_options(key.is_consistent);
     if !is_charged {
         return call.native.try_get(&key.address, options).await;
@@ -144,7 +150,7 @@ impl<'a> Reader<'a> {
             .iter()
             .flatten()
             .flatten()
-            .map(Version::bytes)
+            .map(|(version, _)| bytes_of(version))
             .sum();
         process_json(bytes, || self.select_round(round, versions, is_charged));
     }
@@ -153,7 +159,7 @@ impl<'a> Reader<'a> {
     fn select_round(
         &mut self,
         round: Vec<usize>,
-        versions: Vec<Result<Option<Version>>>,
+        versions: Vec<Result<Option<(Observed, ReplyHeader)>>>,
         is_charged: bool,
     ) {
         let (call, keys) = (self.call, self.keys);
@@ -161,11 +167,11 @@ impl<'a> Reader<'a> {
         for (at, version) in round.into_iter().zip(versions) {
             let charged = match &version {
                 _ if is_charged => STORED_BYTES_MAX,
-                Ok(Some(it)) => it.bytes(),
+                Ok(Some((it, _))) => bytes_of(it),
                 _ => 0,
             };
             let result = version.and_then(|version| match version {
-                Some(version) => self.select(&keys[at], &version, &mut last),
+                Some((version, header)) => self.select(&keys[at], &version, &header, &mut last),
                 None => Ok(None),
             });
             let kept = match &result {
@@ -182,10 +188,11 @@ impl<'a> Reader<'a> {
     fn select(
         &mut self,
         key: &Key<'a>,
-        version: &Version,
+        version: &Observed,
+        header: &ReplyHeader,
         last: &mut LastProjection<'a>,
     ) -> Result<Option<Selected>> {
-        self.call.note(&version.header);
+        self.call.note(header);
         if self.bytes > BATCH_GET_BYTES_MAX {
             return Ok(None);
         }

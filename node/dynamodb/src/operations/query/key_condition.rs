@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use hansa_node::unstable::endpoint::Query;
 use hansa_proto::v1;
-use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::range::{Lower, Upper};
 
 use crate::error::{Error, Result, ensure, invalid, invalid_parameter};
@@ -158,7 +158,7 @@ impl KeyRange<'_> {
         index: Option<&Index>,
         descending: bool,
         start_after: Option<v1::StartAfter>,
-    ) -> Body {
+    ) -> Query {
         let encode = |value: &&Scalar| -> Bytes {
             if index.is_some() {
                 value.to_string().into()
@@ -193,7 +193,7 @@ impl KeyRange<'_> {
             Some(range),
         );
         let Some(index) = index else {
-            return Body::Scan(v1::ScanRequest {
+            return Query::Scan(v1::ScanRequest {
                 keyspace,
                 key,
                 sort_prefix: prefix,
@@ -202,7 +202,7 @@ impl KeyRange<'_> {
                 ..Default::default()
             });
         };
-        Body::QueryIndex(v1::QueryIndexRequest {
+        Query::Index(v1::QueryIndexRequest {
             keyspace,
             index: index.native_name.clone(),
             r#match: if index.is_local {

@@ -1,5 +1,7 @@
 //! The *internal rows* of an endpoint, which hold its own state, such as the records of a stream. They are stored and replicated with a
 //! keyspace, but clients, scans and backups do not see them. They need stored format 5.
+//!
+//! Their reads and writes go directly to the core, so they are not sampled as hot keys, and no header is built for them.
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::FORMAT_5;
-use hansa_consistency::key::{Row, shard_of};
+use hansa_consistency::key::shard_of;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
@@ -19,8 +21,9 @@ use hansa_proto::v1;
 use tokio::time::Instant;
 
 use super::operations::caller;
-use super::{Address, Client, LocalNode};
+use super::{Address, LocalNode};
 use crate::failure::Failure;
+use crate::wire;
 
 /// The start of the names of the internal rows that belong to a client's write. Only those are merged with the late writes of an evicted
 /// region, because the endpoint has replaced its other state by then.
@@ -82,14 +85,19 @@ impl LocalNode {
         Err(Failure::rejected(Reason::Invalid, message))
     }
 
-    /// Returns a register and the time of the reply.
-    async fn read_register(
+    /// Validates the options of a command on an internal row.
+    pub(super) fn core_request(
         &self,
-        row: Row,
-        level: Level,
-        within: Duration,
-    ) -> Result<(Observed, Hlc), Failure> {
-        let request = Request::new(Command::Get(row), level, self.0.after(within));
+        command: Command,
+        options: v1::RequestOptions,
+    ) -> Result<Request, Failure> {
+        let (names, now) = (self.0.names(), self.0.driver.now());
+        let options = wire::options(&names, now, Some(options), Level::Strong, None)?;
+        Ok(options.request(command))
+    }
+
+    /// Runs a get. Returns the register and the time of the reply.
+    pub(super) async fn read_register(&self, request: Request) -> Result<(Observed, Hlc), Failure> {
         let reply = self.0.execute(request).await?;
         let Answer::Read {
             found,
@@ -113,56 +121,28 @@ impl LocalNode {
         Ok(shard_of(id, self.0.target(keyspace)?.policy.shards, key).index)
     }
 
-    /// Reads an internal row at level `eventual`, or at level `strong`, which means `regional` in a regional keyspace.
-    pub fn get_internal(
+    /// Serves [`LocalNode::write`] for an internal row.
+    pub(super) async fn write_internal(
         &self,
-        client: Option<&Client>,
-        row: &Address,
-        is_strong: bool,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<Observed, Failure>> {
-        let row = self.resolve(row);
-        let level = match is_strong {
-            true => Level::Strong,
-            false => Level::Eventual,
-        };
-        let served = async move { Ok(self.read_register(row?, level, within).await?.0) };
-        caller(client).scope(served).boxed()
-    }
-
-    /// Writes an internal row if it is absent like `old`, or still has the etag of `old`. Returns the new etag, or `None` if the
-    /// condition failed. The value never expires if `ttl` is zero.
-    pub fn swap_internal(
-        &self,
-        row: &Address,
-        old: &Observed,
-        value: Bytes,
+        address: &Address,
+        expect: Option<Expect>,
+        value: Option<Bytes>,
         ttl: Duration,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<Option<Bytes>, Failure>> {
-        let row = self.resolve(row);
-        let expect = match old.value {
-            Some(_) => Expect::Etag(old.etag.clone()),
-            None => Expect::Absent,
+        options: v1::RequestOptions,
+    ) -> Result<Bytes, Failure> {
+        let row = self.resolve(address)?;
+        let command = match (expect, value) {
+            (None, Some(value)) => Command::Put(row, value),
+            (None, None) => Command::Delete(row),
+            (Some(expect), value) => Command::CompareAndSet(row, expect, value),
         };
-        let served = async move {
-            let (command, deadline) = (
-                Command::CompareAndSet(row?, expect, Some(value)),
-                self.0.after(within),
-            );
-            self.require_format_5(deadline).await?;
-            let request = Request {
-                ttl: (!ttl.is_zero()).then_some(ttl),
-                ..Request::new(command, Level::Strong, deadline)
-            };
-            match self.0.execute(request).await.map(|it| it.answer) {
-                Ok(Answer::Written { etag, .. }) => Ok(Some(etag)),
-                Ok(_) => Err(wrong_answer()),
-                Err(failure) if failure.has_reason(Reason::ConditionFailed) => Ok(None),
-                Err(failure) => Err(failure),
-            }
-        };
-        caller(None).scope(served).boxed()
+        let mut request = self.core_request(command, options)?;
+        request.ttl = (!ttl.is_zero()).then_some(ttl);
+        self.require_format_5(request.deadline).await?;
+        match self.0.execute(request).await?.answer {
+            Answer::Written { etag, .. } => Ok(etag),
+            _ => Err(wrong_answer()),
+        }
     }
 
     /// Reads a page of an `eventual` stream with `order_by_key` over the internal rows whose names start with `request.key_prefix`. Of the
@@ -235,9 +215,12 @@ impl LocalNode {
             }
             let (_, written) = Stamp::version_and_time(&etag)
                 .ok_or_else(|| Failure::invalid("etag", "this is not the etag of a register"))?;
-            let (current, read_at) = self
-                .read_register(row.clone(), Level::Strong, within)
-                .await?;
+            let get = Request::new(
+                Command::Get(row.clone()),
+                Level::Strong,
+                self.0.after(within),
+            );
+            let (current, read_at) = self.read_register(get).await?;
             if current.etag == etag {
                 return Ok(Some(current.value));
             }

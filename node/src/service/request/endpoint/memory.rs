@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body;
+use futures_util::future::BoxFuture;
 
 use super::{Client, LocalNode};
 use crate::driver::{BudgetPart, Charge};
@@ -23,12 +22,15 @@ impl LocalNode {
         self.0.budget().empty_charge(part, client.0.caller)
     }
 
-    /// Runs a read like [`LocalNode::call`], and charges its results to the client until it returns. Returns `None`, without waiting, if
-    /// a result did not fit and was discarded.
-    pub async fn try_read(&self, client: &Client, body: Body) -> Result<Option<Reply>, Failure> {
+    /// Runs a read of the client, such as [`LocalNode::get`], and charges its results to the client until it returns. Returns `None`,
+    /// without waiting, if a result did not fit and was discarded.
+    pub async fn try_read<T>(
+        &self,
+        client: &Client,
+        read: BoxFuture<'_, Result<T, Failure>>,
+    ) -> Result<Option<T>, Failure> {
         let memory = self.0.memory_without_body(client.0.caller);
         memory.charge_results(READ_CHARGE_BYTES_MAX);
-        let read = self.call(Some(client), body);
         let result = Arc::clone(&memory).scope(read).await;
         match memory.shortfall() {
             Some(_) => Ok(None),

@@ -1,36 +1,39 @@
 //! The native operations of an endpoint. They check no permissions, but they do not bring restricted data into another region.
 //!
+//! A read or write of an ordinary row calls its handler in `service/kv.rs`, which validates it. The keyspace must not have parts.
+//! The request options give the level, the deadline, the session token and the request ID. Level `strong` means `regional` in a regional
+//! keyspace, and the header names the level served. An operation waits in the queue of its client, if it has a client.
+//!
 //! The futures are boxed, so that the endpoint's crate does not compile the node's handlers again.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row, ShardId};
+use hansa_consistency::register::Expect;
 use hansa_consistency::request::Found;
+use hansa_consistency::unstable::Command;
 use hansa_consistency::unstable::transaction::{
     Call, Observed, TRANSACTION_BYTES_MAX, Target, TransactionNumber, Verdict,
 };
 use hansa_proto::v1;
-use hansa_proto::v1::pipe_reply::Body as Reply;
-use hansa_proto::v1::pipe_request::Body;
+use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Client, LocalNode};
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::residency::permits;
-use crate::service::request::command::Command;
-use crate::service::request::description::keyspace_of;
 use crate::service::request::regional::name_level;
-use crate::service::request::serve::header_of;
 
 /// An endpoint stores items in a larger form than that in which it limits them.
 const READ_BYTES_MAX: usize = 6 * TRANSACTION_BYTES_MAX;
 
 type Evaluate = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;
 
-/// The location of a register, which is an ordinary row or an internal row (`internal.rs`).
+/// The location of a register, which is an ordinary row or an internal row (`endpoint/internal.rs`).
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Address {
     /// The name of the keyspace.
@@ -80,6 +83,28 @@ pub enum Access {
     Replace,
 }
 
+/// The rows of a paginated read. [`LocalNode::page`] sets the request's page token, page size and options.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Query {
+    /// A scan of a keyspace.
+    Scan(v1::ScanRequest),
+    /// A query of an index.
+    Index(v1::QueryIndexRequest),
+}
+
+/// A page of a [`Query`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Page {
+    /// The rows, in the order of the query.
+    pub rows: Vec<v1::ScanRow>,
+    /// The token of the next page. Empty on the last page.
+    pub next: Bytes,
+    /// The level served, and the session token.
+    pub header: v1::ReplyHeader,
+}
+
 /// A value from a change stream.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -126,6 +151,23 @@ impl LocalNode {
         }
     }
 
+    /// Like `local_keyspace`, but also rejects a keyspace whose values would need subject keys.
+    fn plain_keyspace(&self, name: &str) -> Result<KeyspaceId, Failure> {
+        let id = self.local_keyspace(name)?;
+        if self.0.encrypts(id) {
+            let message = "tables cannot use a keyspace that is encrypted by data subject; use another keyspace";
+            return Err(Failure::wrong_type("keyspace", message));
+        }
+        Ok(id)
+    }
+
+    /// Makes a handler's header name the level served.
+    fn served_header(&self, id: KeyspaceId, header: Option<v1::ReplyHeader>) -> v1::ReplyHeader {
+        let mut header = header.unwrap_or_default();
+        name_level(&self.0.names(), id, &mut header);
+        header
+    }
+
     /// Validates an address, and converts it to the core's name of the row.
     pub(super) fn resolve(&self, address: &Address) -> Result<Row, Failure> {
         let keyspace = self.local_keyspace(&address.keyspace)?;
@@ -151,44 +193,144 @@ impl LocalNode {
         self.0.writes_format_5()
     }
 
-    /// Runs a get, put, delete, compare-and-set, scan or index query in a keyspace without parts. The request waits in the queue of `client`.
-    /// Level `strong` means `regional` in a regional keyspace, and the reply names the level served.
-    pub fn call(
-        &self,
+    /// Reads a row. The header of an internal row is empty.
+    pub fn get<'a>(
+        &'a self,
         client: Option<&Client>,
-        body: Body,
-    ) -> BoxFuture<'_, Result<Reply, Failure>> {
+        address: &'a Address,
+        options: v1::RequestOptions,
+    ) -> BoxFuture<'a, Result<(Observed, v1::ReplyHeader), Failure>> {
         let served = async move {
-            let (edge, id) = (&self.0, self.local_keyspace(keyspace_of(&body))?);
-            if edge.encrypts(id) {
-                let message = "tables cannot use a keyspace that is encrypted by data subject; use another keyspace";
-                return Err(Failure::wrong_type("keyspace", message));
+            if address.is_internal() {
+                let request = self.core_request(Command::Get(self.resolve(address)?), options)?;
+                let (version, _) = self.read_register(request).await?;
+                return Ok((version, v1::ReplyHeader::default()));
             }
-            let mut reply = match body {
-                Body::Get(it) => Reply::Get(edge.get(it, None).await?),
-                Body::Put(it) => Reply::Put(edge.put(it, None).await?),
-                Body::Delete(it) => Reply::Delete(edge.delete(it, None).await?),
-                Body::CompareAndSet(it) => Reply::CompareAndSet(
-                    edge.compare_and_set_or_read(Some(id), it, None)
-                        .boxed()
-                        .await?,
-                ),
-                Body::Scan(it) => Reply::Scan(edge.scan(it, None).boxed().await?),
-                Body::QueryIndex(it) => {
-                    let index = Box::new(edge.queried_index(&edge.names(), &it)?);
-                    Reply::QueryIndex(edge.query_index(it, &index, None, None).boxed().await?)
+            let id = self.plain_keyspace(&address.keyspace)?;
+            let request = v1::GetRequest {
+                keyspace: address.keyspace.clone(),
+                key: address.key.clone(),
+                sort: address.sort.clone(),
+                options: Some(options),
+                ..Default::default()
+            };
+            let reply = self.0.get(request, None).await?;
+            let version = Observed {
+                value: match reply.content {
+                    Some(v1::get_reply::Content::Value(value)) if reply.found => Some(value),
+                    _ => None,
+                },
+                etag: reply.etag,
+                expires_at: Hlc::from_ms(reply.expires_at_ms),
+            };
+            Ok((version, self.served_header(id, reply.header)))
+        };
+        caller(client).scope(served).boxed()
+    }
+
+    /// Writes a value, or deletes the row if `value` is `None`. With `expect`, the write is a compare-and-set, whose failure can have the
+    /// current version of an ordinary row. A `ttl` of zero means none. Returns the new etag. The header of an internal row is empty.
+    pub fn write<'a>(
+        &'a self,
+        client: Option<&Client>,
+        address: &'a Address,
+        expect: Option<Expect>,
+        value: Option<Bytes>,
+        ttl: Duration,
+        options: v1::RequestOptions,
+    ) -> BoxFuture<'a, Result<(Bytes, v1::ReplyHeader), Failure>> {
+        let served = async move {
+            if address.is_internal() {
+                let written = self.write_internal(address, expect, value, ttl, options);
+                return Ok((written.await?, v1::ReplyHeader::default()));
+            }
+            let (edge, id) = (&self.0, self.plain_keyspace(&address.keyspace)?);
+            let (keyspace, key) = (address.keyspace.clone(), address.key.clone());
+            let (sort, options, ttl_ms) =
+                (address.sort.clone(), Some(options), ttl.as_millis() as u64);
+            let (etag, header) = match (expect, value) {
+                (None, Some(value)) => {
+                    let request = v1::PutRequest {
+                        keyspace,
+                        key,
+                        sort,
+                        value,
+                        options,
+                        ttl_ms,
+                        ..Default::default()
+                    };
+                    let reply = edge.put(request, None).await?;
+                    (reply.etag, reply.header)
                 }
-                other => {
-                    let name = Command::of(&other).name();
-                    return Err(Failure::not_served(format!(
-                        "an endpoint cannot run `{name}`"
-                    )));
+                (None, None) => {
+                    let request = v1::DeleteRequest {
+                        keyspace,
+                        key,
+                        sort,
+                        options,
+                        ..Default::default()
+                    };
+                    let reply = edge.delete(request, None).await?;
+                    (reply.etag, reply.header)
+                }
+                (Some(expect), value) => {
+                    let expect = Some(match expect {
+                        Expect::Absent => WireExpect::ExpectAbsent(true),
+                        Expect::Etag(it) => WireExpect::ExpectEtag(it),
+                        Expect::Value(it) => WireExpect::ExpectValue(it),
+                    });
+                    let request = v1::CompareAndSetRequest {
+                        keyspace,
+                        key,
+                        sort,
+                        expect,
+                        value,
+                        options,
+                        ttl_ms,
+                        ..Default::default()
+                    };
+                    let swap = edge
+                        .compare_and_set_or_read(Some(id), request, None)
+                        .boxed();
+                    let reply = swap.await?;
+                    (reply.etag, reply.header)
                 }
             };
-            if let Some(header) = header_of(&mut reply) {
-                name_level(&edge.names(), id, header);
-            }
-            Ok(reply)
+            Ok((etag, self.served_header(id, header)))
+        };
+        caller(client).scope(served).boxed()
+    }
+
+    /// Reads up to `size` rows of a query. The token of the first page is empty.
+    pub fn page<'a>(
+        &'a self,
+        client: Option<&Client>,
+        query: &'a Query,
+        token: Bytes,
+        size: u32,
+        options: v1::RequestOptions,
+    ) -> BoxFuture<'a, Result<Page, Failure>> {
+        let served = async move {
+            let id = self.plain_keyspace(match query {
+                Query::Scan(it) => &it.keyspace,
+                Query::Index(it) => &it.keyspace,
+            })?;
+            let (edge, position) = (&self.0, (token, size, Some(options)));
+            let (rows, next, header) = match query.clone() {
+                Query::Scan(mut it) => {
+                    (it.page_token, it.page_size, it.options) = position;
+                    let reply = edge.scan(it, None).boxed().await?;
+                    (reply.rows, reply.next_page_token, reply.header)
+                }
+                Query::Index(mut it) => {
+                    (it.page_token, it.page_size, it.options) = position;
+                    let index = edge.queried_index(&edge.names(), &it)?;
+                    let reply = edge.query_index(it, &index, None, None).boxed().await?;
+                    (reply.rows, reply.next_page_token, reply.header)
+                }
+            };
+            let header = self.served_header(id, header);
+            Ok(Page { rows, next, header })
         };
         caller(client).scope(served).boxed()
     }
