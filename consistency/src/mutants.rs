@@ -713,10 +713,6 @@ rules! {
     FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
     /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
     PredecessorRequestRepeated: Script("a_new_node_does_not_reapply_a_request_of_its_predecessor");
-    /// A rebalancing ends while a write that was forwarded to or from a leaving node still waits for its reply.
-    MoveDropsReplies: Script("a_move_waits_for_writes_forwarded_to_a_leaving_node");
-    /// After a rebalancing is rolled back, nodes ignore the writes that a joining node forwarded, and that node ignores the replies.
-    RollbackDropsReplies: Script("a_rollback_answers_the_writes_that_a_joining_node_has_forwarded");
     /// A node that lost its disk does not recover a vote whose value is already in its row.
     LoggedVoteNotRecovered: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("a_recovered_vote_counts_in_a_region_of_several_nodes");
     /// A replica that has a vote for a row ignores a newer vote in a shard transfer.
@@ -799,10 +795,6 @@ rules! {
     AcceptSentBeforeAbsorbedWrite: Stories("early_messages");
     /// A promise leaves the node before its record is synced, even before stored format 3, which allows that, is in use.
     PromiseSentEarlyBeforeFormat3: Stories("early_messages");
-    /// A session is not notified of lost writes if its token has already advanced past the time range of the loss.
-    LossMarkIgnored: Script("a_session_that_passed_a_gap_is_notified_of_the_loss");
-    /// A node does not check a session for lost writes again when it replies, so a forwarded or slow request hides a loss.
-    LossMarkRaisedInFlight: Script("a_forwarded_request_does_not_hide_a_loss");
     /// A node discards the rows of a damaged shard, but keeps the positions of the shard's logs.
     DiscardKeepsLogPositions: Simulator;
     /// After a node has discarded a damaged shard, it also treats intact shards as lost if it is their only voter.
@@ -833,8 +825,6 @@ rules! {
     ProgressNotByKeyspace: Simulator, Script("a_stable_stream_does_not_wait_for_a_node_without_its_keyspace");
     /// A replica reports progress in a keyspace without waiting for the writes of other nodes.
     ProgressIgnoresWriters: Simulator, Script("a_stable_stream_waits_until_every_region_has_a_write");
-    /// A replica reports progress without waiting for the last writes of a force-removed node.
-    ProgressIgnoresRemovedNode: Script("a_stable_stream_waits_for_the_last_writes_of_a_removed_node");
     /// The stable timestamp waits for a replica that is far behind the majority of its region.
     StableWaitsForAll: Simulator, Script("a_stable_stream_continues_with_a_majority_of_each_region");
     /// The stable timestamp continues with the fastest replica of a region, without a majority.
@@ -969,16 +959,10 @@ rules! {
     EvictionCountsOnLost: Script("a_region_is_not_evicted_while_a_lost_node_needs_its_votes");
     /// A row copy that a late page starts in a shard with empty logs never ends, and blocks tombstone collection.
     IdleCopyNotEnded: Script("a_copy_that_a_late_page_starts_does_not_block_collection");
-    /// A duplicate or reordered heartbeat replaces a newer reading of its sender's clock, so the receiver distrusts its own correct clock.
-    OutdatedClockBelieved: Script("a_late_copy_of_a_heartbeat_does_not_slow_the_time");
-    /// A node takes the heartbeats that waited through its pause for new ones, and sets its time back to theirs.
-    PauseSetsTimeBack: Script("heartbeats_that_waited_through_a_pause_do_not_set_the_time_back");
     /// A token names only the region of a write, so its session waits for a failed node that it has not used.
     TokenOmitsNode: Simulator, Script("a_session_does_not_wait_for_a_failed_node_that_it_has_not_used");
     /// A row names the node that has applied an entry instead of the entry's writer, so a token does not cover what its session has read.
     RowNamesApplyingNode: Simulator, Script("a_session_waits_for_the_node_whose_write_it_has_read");
-    /// The floor of a token rises past the time of an unresponsive node.
-    FloorCoversSilentNode: Script("a_shortened_token_does_not_cover_a_failed_node");
     /// A strong request in a `strong_only` keyspace waits for the log entries of its session's strong writes.
     StrongOnlyWaitsForToken: Simulator, Script("a_strong_only_request_does_not_wait_for_its_token");
     /// A strong request ignores its token although its node lacks weak writes from before the keyspace became `strong_only`.
@@ -993,8 +977,6 @@ rules! {
     LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
     /// A stream passes a late writer that shares a shard with another node of its region, so a key's changes arrive out of order.
     SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
-    /// A stream that has passed a failed node moves back to the time of that failure when the node's whole region is late.
-    WaitingStreamRewinds: Script("a_stream_by_key_does_not_move_back_when_a_region_is_cut_off");
     /// A stream reports lost writes if a read-only replica of its keyspace has lost a disk.
     ReadOnlyReplicaLosesWrites: Script("a_stream_reports_no_loss_of_a_read_only_replica");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
@@ -1089,8 +1071,6 @@ rules! {
     RemoteWriteSupersedesIntent: Script("a_write_of_another_region_does_not_unlock_a_row");
     /// A regional request is forwarded to another region if the local replicas are unreachable.
     RegionalForwardedElsewhere: Script("a_regional_request_stays_in_its_region");
-    /// A regional request waits for the writes that its session has seen in other regions.
-    RegionalWaitsForToken: Script("a_regional_request_does_not_wait_for_other_regions");
     /// The old replicas of a regional shard choose values without the new replicas in the `joint` stage.
     RegionalNotJoint: Script("regional_votes_move_with_their_shard");
     /// A region that has lost its votes applies the retry of an earlier request again.
@@ -1159,36 +1139,12 @@ rules! {
     ForwardedOnlyWithinRegion: Simulator;
     /// A replica without a majority in its region does not forward writes and strong requests to an intact region.
     MinorityDoesNotForward: Simulator, Script("a_replica_without_a_majority_forwards_writes_to_an_intact_region");
-    /// A node forwards a write to the nearest replica, although only another region has a majority.
-    ForwardedToMinority: Script("a_node_forwards_writes_to_a_region_that_has_a_majority");
     /// A replica with a full disk rejects writes, although the other replicas in its region can commit them.
     FullDiskDoesNotForward: Simulator, Script("a_replica_with_a_full_disk_forwards_writes");
     /// A replica with a full disk accepts the writes that its peers forward.
     FullDiskAcceptsForwards: Simulator, Script("a_replica_with_a_full_disk_forwards_writes");
-    /// A session write that a full replica has rejected does not wait again at the replica that forwarded it.
-    FullDiskFailsWaitingWrite: Script("a_session_write_waits_again_after_a_full_replica_rejects_it");
-    /// A node forwards a write to a region that needs a full replica for its majority.
-    FullDiskCountsForMajority: Script("a_write_is_not_forwarded_to_a_region_that_needs_a_full_replica");
-    /// A node rejects a write because of a full disk in its own region, although another region can commit it.
-    FullDiskStaysInRegion: Script("a_write_leaves_a_region_whose_only_replica_is_full");
-    /// A replica without a majority in its region accepts the writes that its peers forward.
-    MinorityAcceptsForwards: Script("a_forwarded_request_passes_a_replica_that_is_cut_off");
-    /// A node does not try another replica after a replica that is cut off has rejected a forwarded request.
-    CutOffReplicaEndsRequest: Script("a_forwarded_request_passes_a_replica_that_is_cut_off");
-    /// A replica that cannot meet a staleness bound rejects the read, although its neighbor can meet it.
-    StaleReadNotForwarded: Script("a_bounded_read_is_forwarded_from_a_replica_that_is_cut_off");
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
-    /// Cluster time adopts a jump of a majority's wall clocks at once.
-    JumpFollowed: Script("a_short_jump_of_all_clocks_changes_nothing");
-    /// A node forgets at a restart that its wall clock has jumped.
-    JumpForgotten: Script("a_jump_is_ignored_across_restarts");
-    /// A node that starts takes the time from the wall clocks of a majority, although a running peer ignores their jump.
-    RunningPeerIgnored: Script("nodes_that_start_during_a_jump_follow_a_running_node");
-    /// A node that starts alone issues timestamps from its wall clock, although no client writes.
-    GuessCommitted: Script("a_node_that_starts_alone_commits_to_no_time");
-    /// A node trusts its monotonic clock after a long interval without a step.
-    SuspensionTrusted: Script("a_machine_that_resumes_with_wrong_clocks_affects_no_other_node");
     /// A node does not store a start number that it has raised, so each later restart counts as a data loss.
     RaisedStartForgotten: Script("a_start_with_a_fast_clock_does_not_outlive_the_disk");
     /// A replica admits a strong write that was planned without a unique index that the replica knows.

@@ -110,7 +110,7 @@ impl Replica {
         };
         let context = record.context();
         // The bound is stored with every removal, so its list of nodes must stay short.
-        (self.sessions.confirmed).shorten(&mut removals.bound, self.rules);
+        self.sessions.confirmed.shorten(&mut removals.bound);
         if !self.rules.broken(Mutant::MarkersLostAtRestart) {
             removals.raise_bound(turn, keyspace, &context);
         }

@@ -53,10 +53,8 @@ impl Replica {
                 resolved.times.set_region(region, writers.floor, late);
             }
         }
-        if !self.rules.broken(Mutant::WaitingStreamRewinds) {
-            held.join(&resolved.times);
-            resolved.held = Some(held);
-        }
+        held.join(&resolved.times);
+        resolved.held = Some(held);
     }
 
     fn late_writers(&self, resolved: &Resolved, region: RegionId) -> RegionWriters {

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use crate::key::{NodeId, RegionId};
 use crate::limits::HEARTBEAT_IDLE_MS;
-use crate::mutants::Mutant;
 use crate::request::{Applied, Level};
 use crate::unstable::{Capability, Reason, Refusal, Request};
 
@@ -43,8 +42,7 @@ impl Replica {
             && !self.may_reconnect(now, shard)
             && job.stage != JobStage::Begun
             && request.retry_of.is_none()
-            && self.is_new_request(request)
-            && !self.rules.broken(Mutant::MinorityAcceptsForwards);
+            && self.is_new_request(request);
         rejects.then(|| Refusal::not_applied(Reason::QuorumUnreachable, NO_MAJORITY))
     }
 
@@ -57,8 +55,7 @@ impl Replica {
         refusal: &Refusal,
     ) -> bool {
         let says_so = matches!(refusal.reason, Reason::QuorumUnreachable | Reason::TooStale)
-            && refusal.applied == Applied::No
-            && !self.rules.broken(Mutant::CutOffReplicaEndsRequest);
+            && refusal.applied == Applied::No;
         let may_move =
             |job: &Job| job.may_forward && self.node_of_first_attempt(&job.request).is_none();
         if !says_so || !self.jobs.get(&id).map(Box::as_ref).is_some_and(may_move) {
@@ -80,8 +77,7 @@ impl Replica {
 
     /// Forwards a read whose staleness bound this replica cannot meet to a neighbor. If there is none, the read fails with `refusal`.
     pub(super) fn forward_stale_read(&mut self, turn: &mut Turn<'_>, id: JobId, refusal: Refusal) {
-        let may_help =
-            refusal.reason == Reason::TooStale && !self.rules.broken(Mutant::StaleReadNotForwarded);
+        let may_help = refusal.reason == Reason::TooStale;
         if !may_help || !self.forward_within(turn, id, self.me.region) {
             self.finish(turn, id, Err(refusal));
         }

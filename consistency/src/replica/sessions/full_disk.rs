@@ -122,7 +122,6 @@ impl Replica {
             .jobs
             .get(&id)
             .is_some_and(|job| self.can_commit_here(now, job))
-            && !self.rules.broken(Mutant::FullDiskFailsWaitingWrite)
         {
             turn.emit(InternalEvent::Ready(id));
         } else {
@@ -158,12 +157,7 @@ impl Replica {
         if full.contains(&self.me.node) && self.rules.broken(Mutant::FullDiskDoesNotForward) {
             return None;
         }
-        let mut servers = match self.rules.broken(Mutant::FullDiskCountsForMajority) {
-            true => self.intact_servers(now, request, shard),
-            false => self.servers_without(now, request, shard, &full),
-        };
-        let stays_near = self.rules.broken(Mutant::FullDiskStaysInRegion);
-        servers.retain(|it| !full.contains(it) && (!stays_near || self.is_near(*it)));
+        let mut servers = self.servers_without(now, request, shard, &full);
         servers.retain(|it| !job.cut_off_replicas.contains(it));
         let distance = |it: &NodeId| (!self.is_near(*it), self.serves_others(now, *it));
         servers.into_iter().min_by_key(distance)

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use crate::configuration::{Moves, Stage};
 use crate::key::NodeId;
-use crate::mutants::Mutant;
 use crate::request::{Applied, Level};
 use crate::unstable::{Envelope, Message, Reason, Refusal, Reply, Request};
 
@@ -43,7 +42,6 @@ impl Replica {
     /// Whether ending the rebalancing now would lose the reply to a write. A write can delay the rebalancing only until its deadline.
     pub(crate) fn stage_needs_replies(&self, now: Duration) -> bool {
         self.stage() == Some(Stage::Moved)
-            && !self.rules.broken(Mutant::MoveDropsReplies)
             && self
                 .jobs
                 .iter()
@@ -100,7 +98,6 @@ impl Replica {
                 && now.under_way.is_none()
                 && now.losses == before.losses
                 && it.given_up.is_empty()
-                && !self.rules.broken(Mutant::RollbackDropsReplies)
         });
         removed.retain(|node, _| {
             rolled_back.is_some_and(|it| !it.from.has(*node) || !it.from.has(me))

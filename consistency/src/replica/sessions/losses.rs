@@ -16,7 +16,6 @@
 
 use crate::clock::Hlc;
 use crate::gap::Gap;
-use crate::mutants::Mutant;
 use crate::session::Context;
 use crate::unstable::{Capability, Reason, Refusal, Reply, Request};
 
@@ -40,12 +39,9 @@ impl Replica {
     /// The error for a job whose session may have seen a lost write and has not been notified.
     pub(crate) fn unreported_loss(&self, job: &Job) -> Option<Refusal> {
         let context = &job.request.context;
-        let mark = job
-            .loss_mark
-            .filter(|_| !self.rules.broken(Mutant::LossMarkIgnored));
         let was_passed = |(node, gap): (_, &Gap)| {
             let region = self.topology.region_of(node);
-            mark.is_some_and(|it| it < gap.to)
+            job.loss_mark.is_some_and(|it| it < gap.to)
                 && region.is_some_and(|it| context.get(it) > gap.from)
         };
         let beyond = self.beyond_gaps(context);
@@ -64,9 +60,7 @@ impl Replica {
             |it: &Result<Reply, Refusal>| matches!(it, Err(it) if it.reason == Reason::SessionLost);
         let is_reported = is_session_lost(result);
         let mut mark = self.newest_gap_end().max(job.loss_mark.unwrap_or_default());
-        if let Some(refusal) = self.unreported_loss(job)
-            && !self.rules.broken(Mutant::LossMarkRaisedInFlight)
-        {
+        if let Some(refusal) = self.unreported_loss(job) {
             if is_reported {
                 context_of(result).join(&refusal.context);
             } else if result.is_ok() && job.request.command.is_read() {

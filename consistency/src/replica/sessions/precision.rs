@@ -15,7 +15,7 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::TOKEN_NODE_KEPT_MS;
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::session::{Context, Writer};
 use crate::unstable::Capability;
@@ -37,7 +37,7 @@ struct ConfirmedRegion {
 
 impl Confirmed {
     /// Raises the floors of a context, and keeps the times of the unresponsive nodes.
-    pub(crate) fn shorten(&self, context: &mut Context, rules: Rules) {
+    pub(crate) fn shorten(&self, context: &mut Context) {
         if !context.lists_nodes() {
             return;
         }
@@ -46,10 +46,7 @@ impl Confirmed {
                 continue;
             }
             let floor = (confirmed.floor.min(context.get(*region))).max(context.floor(*region));
-            let is_kept = |node: &NodeId| {
-                self.nodes.get(node).is_none_or(|it| *it < floor)
-                    && !rules.broken(Mutant::FloorCoversSilentNode)
-            };
+            let is_kept = |node: &NodeId| self.nodes.get(node).is_none_or(|it| *it < floor);
             let unresponsive = confirmed.unresponsive.iter().copied();
             let kept: Vec<NodeId> = unresponsive.filter(is_kept).collect();
             let changes = floor > context.floor(*region)
@@ -139,7 +136,7 @@ impl Replica {
 
     /// Removes the parts of a reply's token that no longer save a wait.
     pub(crate) fn shorten_token(&self, context: &mut Context) {
-        self.sessions.confirmed.shorten(context, self.rules);
+        self.sessions.confirmed.shorten(context);
         self.sessions.weak.shorten(context);
     }
 }

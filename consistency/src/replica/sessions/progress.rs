@@ -37,10 +37,7 @@ impl Replica {
 
     /// Whether a report covers the writes of a node. A force-removed node still counts, because another replica may have more of its log.
     fn counts_as_writer(&self, node: NodeId) -> bool {
-        match self.rules.broken(Mutant::ProgressIgnoresRemovedNode) {
-            true => !self.is_outdated(node),
-            false => !self.is_evicted(node),
-        }
+        !self.is_evicted(node)
     }
 
     /// For each keyspace, the time up to which this node has applied all writes to the shards that it serves to readers.

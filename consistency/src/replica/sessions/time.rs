@@ -132,9 +132,10 @@ impl Time {
         now: Now,
     ) -> Time {
         let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
-        let unless = |mutant, value| if rules.broken(mutant) { 0 } else { value };
-        let wall_lead_ms = unless(Mutant::JumpForgotten, stored.wall_lead_ms);
-        let agreed = offset(unless(Mutant::AgreedTimeForgotten, stored.agreed.ms()), now);
+        let mut agreed = offset(stored.agreed.ms(), now);
+        if rules.broken(Mutant::AgreedTimeForgotten) {
+            agreed = offset(0, now);
+        }
         let (due_ms, held_ms) = stored.schedule_ms;
         let mut time = Time {
             rules,
@@ -147,7 +148,7 @@ impl Time {
             pause: now..now,
             read_at: now,
             wall,
-            wall_lead: offset(wall_lead_ms, Duration::ZERO),
+            wall_lead: offset(stored.wall_lead_ms, Duration::ZERO),
             calendar: wall,
             jump: (due_ms > 0).then_some(Jump {
                 to: wall,
@@ -176,8 +177,7 @@ impl Time {
         self.read_clocks(now);
         let may_have_waited = !self.pause.is_empty()
             && now.monotonic <= self.pause.end + CONTACT_INTERVAL
-            && self.is_established()
-            && !self.rules.broken(Mutant::PauseSetsTimeBack);
+            && self.is_established();
         let waited = may_have_waited.then(|| now.monotonic - self.pause.start);
         Duration::from_millis(ROUND_TRIP_UNKNOWN_MS) + waited.unwrap_or_default()
     }
@@ -269,7 +269,7 @@ impl Time {
         let is_old = |it: &Survey| now >= it.at + Duration::from_millis(HEARTBEAT_IDLE_MS);
         self.survey.take_if(|it| moved > ROUNDED || is_old(it));
         // A long interval without a step may be a jump of the monotonic clock, for example when a machine resumes with a wrong clock.
-        if gap > CONTACT_INTERVAL && !self.rules.broken(Mutant::SuspensionTrusted) {
+        if gap > CONTACT_INTERVAL {
             self.agreed = self.agreed(now - gap) - millis(gap);
             self.agreed_at = now;
             if millis(gap) > JUMP {
@@ -324,7 +324,6 @@ impl Time {
             return;
         }
         let running = self.readings.latest_established(now);
-        let running = running.filter(|_| !self.rules.broken(Mutant::RunningPeerIgnored));
         let has_waited = now >= self.wait_ends_at || self.readings.is_complete(now);
         let guessed = || self.majority_guess(now).filter(|_| has_waited);
         let Some(found) = running.or_else(guessed) else {
@@ -401,7 +400,7 @@ impl Time {
         if self.calendar <= self.time + JUMP {
             self.jump = None;
         } else if let Some(Bounds { least: to, .. }) = shown.filter(|_| self.is_established())
-            && (self.follow_jump(to, now) || self.rules.broken(Mutant::JumpFollowed))
+            && self.follow_jump(to, now)
         {
             self.agree(to, now);
         }

@@ -7,7 +7,6 @@ use crate::codec::Encode;
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_WAITED_MS};
-use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::register::intent::IntentStep;
 use crate::request::Level;
@@ -71,9 +70,8 @@ impl Replica {
             };
             // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
             // clock that was set back.
-            let is_ignored = is_outdated
-                && self.time.is_contradicted(envelope.from, sent, trip, now)
-                && !self.rules.broken(Mutant::OutdatedClockBelieved);
+            let is_ignored =
+                is_outdated && self.time.is_contradicted(envelope.from, sent, trip, now);
             if !is_ignored {
                 self.time.record_peer_time(envelope.from, sent, trip, now);
             }
@@ -96,9 +94,6 @@ impl Replica {
         let present = time::at(now, self.time.present_ms());
         self.clock.set_bounds(present, self.time.is_guess());
         if self.time.is_guess() && !self.time.is_unsure(now) {
-            if self.rules.broken(Mutant::GuessCommitted) {
-                self.time.commit();
-            }
             self.clock.raise(self.time.certain(now));
         }
     }

@@ -174,9 +174,7 @@ impl Replica {
             }
             Level::Session | Level::Strong => {
                 // A regional request must not depend on another region.
-                let is_regional = waits_as_strong(request)
-                    && self.is_regional(shard)
-                    && !self.rules.broken(Mutant::RegionalWaitsForToken);
+                let is_regional = waits_as_strong(request) && self.is_regional(shard);
                 let mut seen = request
                     .context
                     .iter()
@@ -508,8 +506,7 @@ impl Replica {
         let placement = self.placement_of(shard);
         let stays_near = self.rules.broken(Mutant::ForwardedOnlyWithinRegion)
             && placement.servers().regions().contains_key(&own);
-        let commits =
-            needs_intact_region(&job.request) && !self.rules.broken(Mutant::ForwardedToMinority);
+        let commits = needs_intact_region(&job.request);
         let target = self.role_for(&job.request)(&placement)
             .regions()
             .iter()
