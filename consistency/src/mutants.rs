@@ -675,20 +675,10 @@ rules! {
     FenceRestarts: Simulator;
     /// A failed compare-and-set reports a possibly stale value from an eventual read as the current value.
     StaleCurrentValue: Simulator;
-    /// A stable change stream continues without an evicted region before all replicas have the same entries of that region.
-    EvictedSkippedUnsettled: Script("a_stable_stream_delivers_the_last_writes_of_an_evicted_region");
-    /// Rebalancing ignores zones, so several replicas of a shard can share a zone.
-    ZonesIgnored: Script("every_shard_survives_the_failure_of_a_zone");
-    /// A cluster accepts a topology with zones before all nodes can read stored format 3.
-    ZonesBeforeFormat3: Script("zones_wait_for_format_3");
     /// A node that lost the only voting replica of a keyspace never votes again in any keyspace.
     LostKeyspaceBlocksNode: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
     /// A node that lost the only voting replica of a keyspace serves the keyspace as if it were complete.
     LostKeyspaceServed: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
-    /// When a node restarts, it forgets which shards it could not recover after a data loss.
-    LostKeyspaceForgotten: Script("a_lost_keyspace_does_not_keep_its_node_from_voting");
-    /// Rebalancing moves an unrecoverable shard to a node that serves it as if it were complete.
-    LostKeyspaceMoved: Script("a_lost_keyspace_is_not_moved_to_another_node");
     /// An amount added to a quota stays in the region that added it, instead of being divided among the regions.
     QuotaNotSpread: Simulator, Script("a_lost_region_strands_only_its_part_of_a_quota");
     /// A node redistributes the quota shares of the other nodes in its region as if they were its own.
@@ -709,8 +699,6 @@ rules! {
     ClearEndsAfterPage: Simulator;
     /// A clear that fails after it has deleted some rows reports that nothing was applied.
     PartialClearSaysNotApplied: Simulator;
-    /// A node remembers the store sequence of a removed node, and attributes it to a new node that gets the same number.
-    FormerHolderRemembered: Script("a_new_node_reuses_the_number_of_a_removed_node");
     /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
     PredecessorRequestRepeated: Script("a_new_node_does_not_reapply_a_request_of_its_predecessor");
     /// A node that lost its disk does not recover a vote whose value is already in its row.
@@ -729,8 +717,6 @@ rules! {
     UncommittedDecrementsIgnored: Script("overlapping_counter_updates_all_count");
     /// A write builds only on the first change of each uncommitted atomic write.
     OnlyFirstUncommittedChangeSeen: Script("overlapping_atomic_writes_build_on_every_change");
-    /// A restore treats a lost write as deleted if the node that lost it no longer holds the shard.
-    FormerWriterLossNotRestored: Script("a_backup_restores_a_lost_write_after_its_shard_has_moved");
     /// A change stream checks every region for new entries against the cursor's newest timestamp, so it skips a lagging region's entries.
     NewsByNewestRegion: Simulator, Script("a_feed_delivers_late_entries_of_a_lagging_region");
     /// A feed moves past the expiry of a value without reporting it, if no log entry has arrived.
@@ -775,8 +761,6 @@ rules! {
     GroupDigestOfOneShard: Simulator, Script("anti_entropy_finds_a_difference_in_any_shard_of_a_group");
     /// After a data loss, a node drops only the first chunk of each shard's earlier votes.
     LostSlotsKeptAfterBatch: Simulator;
-    /// Replicas of a new region use up their limit of concurrent shard transfers while they wait for each other, and deadlock.
-    NewReplicasBlockEachOther: Script("replicas_of_a_new_region_do_not_wait_for_each_other");
     /// A node that lost data waits ten seconds for each dropped request for votes, although the holder responds to heartbeats.
     DroppedFetchRepeatedLate: Simulator, Script("a_lost_node_soon_repeats_a_dropped_request_for_votes");
     /// After a restart, a node does not treat its stored clock bound as a promised ballot, so it can break a promise that was not synced.
@@ -797,10 +781,6 @@ rules! {
     PromiseSentEarlyBeforeFormat3: Stories("early_messages");
     /// A node discards the rows of a damaged shard, but keeps the positions of the shard's logs.
     DiscardKeepsLogPositions: Simulator;
-    /// After a node has discarded a damaged shard, it also treats intact shards as lost if it is their only voter.
-    DiscardLosesOwnShards: Script("a_damaged_shard_is_copied_again_and_other_shards_stay");
-    /// A node that lost all data and then discards a damaged shard treats the shards of which it is the only voter as intact.
-    DiscardHidesEarlierLoss: Script("a_discarded_shard_does_not_hide_an_earlier_loss");
     /// Once a row's strong version has reached its maximum, a strong write is no longer ordered after the previous write.
     LastVersionUnordered: Stories("request_ids");
     /// A reply or a message leaves the node before the sync, although it is based on a read of a write that is not durable.
@@ -955,10 +935,6 @@ rules! {
     LateBatchProposedBeforeRetire: Script("a_late_batch_is_dropped_before_its_owner_retires_the_row");
     /// A leader collects a row on which it coordinates a strong operation, and then logs a value from before the deletion.
     LeaderCollectsBusyRow: Script("the_leader_of_a_collection_skips_a_row_that_it_is_writing");
-    /// A region is evicted although a shard that the evicting node does not hold would need a node that has lost data for its quorum.
-    EvictionCountsOnLost: Script("a_region_is_not_evicted_while_a_lost_node_needs_its_votes");
-    /// A row copy that a late page starts in a shard with empty logs never ends, and blocks tombstone collection.
-    IdleCopyNotEnded: Script("a_copy_that_a_late_page_starts_does_not_block_collection");
     /// A token names only the region of a write, so its session waits for a failed node that it has not used.
     TokenOmitsNode: Simulator, Script("a_session_does_not_wait_for_a_failed_node_that_it_has_not_used");
     /// A row names the node that has applied an entry instead of the entry's writer, so a token does not cover what its session has read.
@@ -977,8 +953,6 @@ rules! {
     LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
     /// A stream passes a late writer that shares a shard with another node of its region, so a key's changes arrive out of order.
     SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
-    /// A stream reports lost writes if a read-only replica of its keyspace has lost a disk.
-    ReadOnlyReplicaLosesWrites: Script("a_stream_reports_no_loss_of_a_read_only_replica");
     /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
     ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
     /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.
@@ -987,8 +961,6 @@ rules! {
     LateBatchDropped: Script("a_late_batch_returns_to_its_coordinator");
     /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
     LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
-    /// A transaction starts while its node still ignores its wall clock, so a backup dates the transaction before it was sent.
-    TransactionStartsBeforeClock: Script("a_transaction_waits_until_its_node_knows_the_time");
     /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
     StepsChangeDelegate: Script("the_steps_of_a_transaction_keep_their_delegate");
     /// A strong scan continues after the first report.
@@ -1053,10 +1025,6 @@ rules! {
     BackfillLeavesIndexFloor: Simulator, Script("a_value_from_before_the_index_does_not_return_to_a_query");
     /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
     CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
-    /// A new replica copies the change history of one shard while it still lacks the rows of another shard.
-    HistoryCopiedBeforeRows: Script("a_new_replica_copies_all_rows_before_any_history");
-    /// A page of rows that arrives twice ends the pull of the next page, which is then also sent twice.
-    RepeatedPageEndsPull: Script("a_repeated_page_of_rows_does_not_repeat_the_next_pull");
     /// When the retry of a forwarded write is rejected, the node forgets that the first attempt may have been applied.
     RejectedRetryForgetsFirstAttempt: Script("a_rejected_retry_does_not_make_a_forwarded_write_look_new");
     /// A regional write raises the strong version, so the region with the most writes wins instead of the last writer.
@@ -1079,8 +1047,6 @@ rules! {
     LostIntentAllowsRetry: Script("a_transaction_that_lost_an_intent_is_not_retried");
     /// Other regions confirm the store of a node whose regional votes only its own region has seen.
     RegionDoesNotConfirmStore: Script("a_region_confirms_the_stores_of_its_voters");
-    /// A region's only replica serves regional requests from an empty store before any peer has answered its startup check.
-    EmptyStoreVotesAlone: Script("the_only_replica_of_an_isolated_region_serves_after_a_restart");
     /// A restarted node serves a shard whose replicas have not confirmed its store.
     UnconfirmedShardVotes: Script("a_region_confirms_the_stores_of_its_voters");
     /// A node forgets which peers have learned its store sequence in an unconfirmed start, so its next start looks like a data loss.
@@ -1099,16 +1065,12 @@ rules! {
     RegionalBeforeLateWrites: Script("an_evicted_region_keeps_its_regional_writes");
     /// The regional writes of an evicted region are dropped after a collection, as if a quorum of regions had stored them.
     RegionalWriteNeverLate: Script("an_evicted_region_keeps_its_regional_writes");
-    /// A regional tombstone is collected although an evicted region may merge the deleted write again.
-    RegionalTombstoneNotKept: Script("an_evicted_region_does_not_revive_a_deleted_row");
     /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
     RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
     /// A regional write that loses to another region's write before it is logged does not enter the conflict log.
     UnloggedLoserNotRecorded: Script("a_write_that_loses_before_it_is_logged_enters_the_conflict_log");
     /// A replica leaves tombstone collection to another region's leader, although only its own region can repair its votes.
     YieldsToBlockedLeader: Script("a_region_that_blocks_a_collection_takes_its_turn");
-    /// A lost node does not repeat its startup check, so it may never learn that its start number is too low.
-    LostNodeAsksOnce: Script("a_lost_node_repeats_its_startup_check");
     /// The digest by which repair compares a register omits the register's expiry time.
     RepairIgnoresExpiry: Simulator;
     /// Truncation does not subtract the dropped entries from the size of their log.
@@ -1145,8 +1107,6 @@ rules! {
     FullDiskAcceptsForwards: Simulator, Script("a_replica_with_a_full_disk_forwards_writes");
     /// A retry of the last batch of tombstones abandons the search in another shard.
     RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
-    /// A node does not store a start number that it has raised, so each later restart counts as a data loss.
-    RaisedStartForgotten: Script("a_start_with_a_fast_clock_does_not_outlive_the_disk");
     /// A replica admits a strong write that was planned without a unique index that the replica knows.
     OutdatedPlanAdmitted: Simulator, Script("a_write_from_an_older_catalog_is_rejected");
     /// A coordinator keeps proposing a batch from before a unique index.

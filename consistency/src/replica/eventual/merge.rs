@@ -78,7 +78,7 @@ impl Replica {
         if record.is_some_and(deleted) {
             return true;
         }
-        let lost = |hlc| self.may_be_lost(held, hlc);
+        let lost = |hlc| self.may_be_lost(hlc);
         let known = match state {
             State::Register(register) => {
                 let written = register.marker.hlc;

@@ -2,31 +2,26 @@
 //!
 //! A *mutant* is a deliberate bug that a test enables, to verify that the bug is detected.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::configuration::Placement;
-use crate::key::{NodeId, ShardId};
+use crate::key::ShardId;
 use crate::message::Voted;
 use crate::mutants::Mutant;
 use crate::roster::Ends;
-use crate::topology::Topology;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::membership::reconfigure::moving::placed_at;
 use crate::replica::step::Turn;
 
 impl Replica {
-    /// Returns the replicas of this node's shards, and their roles, as the active mutant computes them. The mutant may ignore zones, or
-    /// change which replicas vote or commit log entries.
+    /// Returns the replicas of this node's shards, and their roles, as the active mutant computes them. The mutant may change which
+    /// replicas vote or commit log entries.
     pub(super) fn mutate_placements(
         &self,
         mut placed: BTreeMap<ShardId, Arc<Placement>>,
     ) -> BTreeMap<ShardId, Arc<Placement>> {
-        if self.rules.broken(Mutant::ZonesIgnored) {
-            return placed_at(self.me.node, &without_zones(&self.topology), self.moves());
-        }
         for placement in placed.values_mut() {
             if let Some(wrong) = self.wrong_placement(placement) {
                 *placement = Arc::new(wrong);
@@ -75,20 +70,4 @@ impl Replica {
             *end = self.held_to(*shard, *origin);
         }
     }
-
-    /// All peers in evicted regions. A mutant lets `stable` change streams continue without all of them. The correct code continues without
-    /// a peer only after that peer's entries have reached every replica.
-    pub(super) fn all_evicted_peers(&self) -> BTreeSet<NodeId> {
-        let peers = self.peers.keys().copied();
-        peers.filter(|it| self.is_evicted(*it)).collect()
-    }
-}
-
-/// The same topology with a single zone in each region.
-fn without_zones(topology: &Topology) -> Topology {
-    let mut topology = topology.clone();
-    for nodes in topology.regions.values_mut() {
-        nodes.sort_unstable();
-    }
-    topology
 }

@@ -196,7 +196,6 @@ impl Replica {
                 if topology.has_zones()
                     && !self.topology.has_zones()
                     && !self.allows(Capability::Zones)
-                    && !self.rules.broken(Mutant::ZonesBeforeFormat3)
                 {
                     return None;
                 }

@@ -254,9 +254,6 @@ impl Replica {
     /// Deletes this node's records about the removed nodes that had these numbers. Otherwise, after a restart, this node would report a
     /// removed node's count of writes (its *store sequence*) to the new node with that number, which would conclude that it has lost data.
     fn forget_former_holders(&mut self, turn: &mut Turn<'_>, reused: &[NodeId]) {
-        if self.rules.broken(Mutant::FormerHolderRemembered) {
-            return;
-        }
         for node in reused {
             turn.delete(Family::Meta, layout::seen(*node));
             self.set_closed_timestamp(turn, *node, Hlc::ZERO);

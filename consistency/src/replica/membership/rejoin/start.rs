@@ -424,9 +424,7 @@ impl Replica {
     /// Whether a peer may be dropping the messages of this lost node, because it knows a higher start number of the lost store.
     fn may_be_fenced_by(&self, node: NodeId) -> bool {
         let peer = self.peers.get(&node);
-        self.is_lost()
-            && peer.is_some_and(|it| !it.has_reported_start && it.last_ping.is_some())
-            && !self.rules.broken(Mutant::LostNodeAsksOnce)
+        self.is_lost() && peer.is_some_and(|it| !it.has_reported_start && it.last_ping.is_some())
     }
 
     /// Handles a peer's response to the startup check.
@@ -477,9 +475,7 @@ impl Replica {
     /// clock far in the future, so the number is stored. Otherwise every start until then would look like a data loss.
     fn raise_start(&mut self, turn: &mut Turn<'_>, above: u64) {
         self.me.start = next_start(above, Duration::ZERO, self.random.next());
-        if !self.rules.broken(Mutant::RaisedStartForgotten) {
-            turn.store(Family::Meta, layout::RAISED_START.into(), &self.me.start);
-        }
+        turn.store(Family::Meta, layout::RAISED_START.into(), &self.me.start);
     }
 
     /// The time until which a request must wait, if any. A request that may append to a log waits for the startup check. A write also waits
@@ -494,9 +490,8 @@ impl Replica {
             Level::Eventual | Level::Session => !request.command.is_read(),
         };
         let answered = in_doubt && now < self.membership.held_back.until && logs;
-        let needs_start_time = self.time.is_unsure(now)
-            && request.command.row().is_some_and(Row::is_internal)
-            && !self.rules.broken(Mutant::TransactionStartsBeforeClock);
+        let needs_start_time =
+            self.time.is_unsure(now) && request.command.row().is_some_and(Row::is_internal);
         let early = self.early_until(now);
         let early = early.filter(|_| needs_start_time || !request.command.is_read());
         early.max(answered.then_some(self.membership.held_back.until))
@@ -506,8 +501,7 @@ impl Replica {
     pub(crate) fn uses_unconfirmed_store(&self, now: Duration) -> bool {
         matches!(self.membership.standing, Standing::Asking { .. })
             && now >= self.membership.held_back.until
-            && (self.membership.opened_sequence > 1
-                || self.rules.broken(Mutant::EmptyStoreVotesAlone))
+            && self.membership.opened_sequence > 1
     }
 
     pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {

@@ -131,7 +131,7 @@ impl Replica {
     /// Repeats overdue requests and starts on further shards, once this node has the rows of all shards.
     pub(crate) fn advance_history_copies(&mut self, turn: &mut Turn<'_>) {
         self.finish_expired_histories(turn);
-        if self.awaits_rows() && !self.rules.broken(Mutant::HistoryCopiedBeforeRows) {
+        if self.awaits_rows() {
             return;
         }
         let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);

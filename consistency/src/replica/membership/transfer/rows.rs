@@ -267,7 +267,7 @@ impl Replica {
         let copy = self.shards.get(&page.shard).and_then(|it| it.copy.as_ref());
         copy.is_some_and(|it| {
             page.after < it.after && it.from.is_some_and(|(last, _)| last == from)
-        }) && !self.rules.broken(Mutant::RepeatedPageEndsPull)
+        })
     }
 
     /// Merges the rows of a page into the local rows. Returns whether all of them could be decoded.
@@ -348,9 +348,7 @@ impl Replica {
             held.copy = Some(progress);
             // A late page can start a copy that no further page continues. Log truncation ends such a copy, which would otherwise block
             // tombstone collection.
-            if !self.rules.broken(Mutant::IdleCopyNotEnded) {
-                self.tally.note_copy(shard);
-            }
+            self.tally.note_copy(shard);
         }
     }
 

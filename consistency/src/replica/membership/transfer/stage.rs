@@ -154,7 +154,7 @@ impl Replica {
         waiting: impl Iterator<Item = ShardId>,
     ) -> Vec<ShardId> {
         let room = most.saturating_sub(open.len());
-        if room > 0 || self.is_lost() || self.rules.broken(Mutant::NewReplicasBlockEachOther) {
+        if room > 0 || self.is_lost() {
             return waiting.take(room).collect();
         }
         let is_direct = |shard: &ShardId| {

@@ -110,13 +110,10 @@ impl Discard {
                 writes.push(write(index.record_key(), Some(index.to_record())));
             }
         }
-        let was_lost = reader.get(Family::Meta, layout::LOST)?.is_some()
-            && !rules.broken(Mutant::DiscardHidesEarlierLoss);
+        let was_lost = reader.get(Family::Meta, layout::LOST)?.is_some();
         if !self.shards.is_empty() && !was_lost {
             writes.push(write(layout::LOST.into(), Some(1u64.to_record())));
-            if !rules.broken(Mutant::DiscardLosesOwnShards) {
-                writes.push(write(layout::PARTIAL_LOSS.into(), Some(1u64.to_record())));
-            }
+            writes.push(write(layout::PARTIAL_LOSS.into(), Some(1u64.to_record())));
         }
         Ok(writes)
     }

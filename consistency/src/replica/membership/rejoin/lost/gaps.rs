@@ -117,11 +117,7 @@ impl Replica {
     /// Whether a node may have written to a shard: it is one of the shard's writers, has a log there, or has left the cluster.
     pub(crate) fn may_have_written(&self, held: &Shard, node: NodeId) -> bool {
         let has_log = || held.logs.keys().any(|it| it.node == node);
-        let writes = || {
-            held.placement.writers().contains(node)
-                || has_log()
-                || self.rules.broken(Mutant::ReadOnlyReplicaLosesWrites)
-        };
+        let writes = || held.placement.writers().contains(node) || has_log();
         (held.holders().contains(node) && writes()) || !self.topology.has(node)
     }
 
@@ -136,14 +132,10 @@ impl Replica {
             .collect()
     }
 
-    /// Whether a write to a shard at this time may be lost. The gaps of all nodes count, because any node may have held the shard before a
+    /// Whether a write at this time may be lost. The gaps of all nodes count, because any node may have held the write's shard before a
     /// rebalancing.
-    pub(crate) fn may_be_lost(&self, held: &Shard, hlc: Hlc) -> bool {
-        let mut gaps = self.gaps();
-        let only_holders = self.rules.broken(Mutant::FormerWriterLossNotRestored);
-        gaps.any(|(node, gap)| {
-            gap.holds(hlc) && (!only_holders || self.may_have_written(held, node))
-        })
+    pub(crate) fn may_be_lost(&self, hlc: Hlc) -> bool {
+        self.gaps().any(|(_, gap)| gap.holds(hlc))
     }
 
     /// Returns a session's timestamps (one per region), with each timestamp that is in a gap advanced to the end of that gap. `None` if no

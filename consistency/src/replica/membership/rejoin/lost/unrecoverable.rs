@@ -149,7 +149,6 @@ impl Replica {
         let recorded = self.membership.unrecoverable.shards.keys();
         let mut held = recorded.filter_map(|shard| self.shards.get(shard));
         held.any(|it| it.placement.has_other_replicas())
-            && !self.rules.broken(Mutant::LostKeyspaceMoved)
     }
 
     /// Records the unrecoverable shards. Must be stored in the same batch as the node's return to voting.
@@ -161,9 +160,7 @@ impl Replica {
                 .or_insert_with(|| self.has_surviving_data(shard.keyspace));
             let recorded = &mut self.membership.unrecoverable.shards;
             let has_data = u64::from(*recorded.entry(shard).or_insert(found));
-            if !self.rules.broken(Mutant::LostKeyspaceForgotten) {
-                turn.store(Family::Meta, layout::unrecoverable(shard), &has_data);
-            }
+            turn.store(Family::Meta, layout::unrecoverable(shard), &has_data);
         }
     }
 

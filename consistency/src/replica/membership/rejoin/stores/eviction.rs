@@ -29,10 +29,7 @@ impl Replica {
         // A node that has lost data does not count for a quorum. It may need the region's votes to recover, and an evicted region would
         // wait for that node to vote. A loss that this node does not know of yet, or a later one, still has that result, and needs an
         // operator (`Obstacle::TooManyLost`).
-        let is_lost = |node: NodeId| {
-            self.peers.get(&node).is_some_and(|peer| peer.lost)
-                && !self.rules.broken(Mutant::EvictionCountsOnLost)
-        };
+        let is_lost = |node: NodeId| self.peers.get(&node).is_some_and(|peer| peer.lost);
         // The first condition rejects a region that is already evicted. It also rejects a region without peers, which is this node's own
         // region or does not exist.
         !nodes().all(|(node, _)| self.is_outdated(*node))

@@ -110,9 +110,7 @@ impl Replica {
             self.topology.regions.contains_key(&region)
                 && eviction.is_some_and(|it| may_be_late(it, written))
         };
-        self.is_regional(shard)
-            && tombstone.touched.iter().any(may_return)
-            && !self.rules.broken(Mutant::RegionalTombstoneNotKept)
+        self.is_regional(shard) && tombstone.touched.iter().any(may_return)
     }
 
     /// Whether an entry was written in a region that has been evicted, and never reached this node through the log.

@@ -85,10 +85,6 @@ impl Replica {
 
     /// The nodes that are settled according to this replica and to every peer that shares a shard with it.
     pub(crate) fn settled_everywhere(&self) -> BTreeSet<NodeId> {
-        #[cfg(feature = "mutants")]
-        if self.rules.broken(Mutant::EvictedSkippedUnsettled) {
-            return self.all_evicted_peers();
-        }
         let mut settled = self.settled_here();
         for (node, peer) in &self.peers {
             if !peer.shared.is_empty() && !self.is_outdated(*node) {
