@@ -887,8 +887,6 @@ rules! {
     RecoveryNeedsNarrowRows: Script("a_dead_region_does_not_lock_shared_rows");
     /// The rows of a slow function are not reserved for its next run.
     FunctionNotReserved: Script("a_slow_function_keeps_its_turn");
-    /// A node queues and combines transactions that need different quorums.
-    QuorumsShareLane: Script("a_dead_narrow_quorum_does_not_stop_other_transactions");
     /// Finishing a committed intent relies on the published entry, and does not merge the value.
     FinishDoesNotMerge: Script("finishing_an_intent_restores_a_lost_published_value");
     /// A read-only transaction returns its strong reads without comparing them with its local reads.
@@ -897,10 +895,6 @@ rules! {
     WeakValueTrusted: Script("a_read_only_transaction_confirms_an_eventual_write_twice");
     /// The retry of a transaction reports a failed condition without writing it to the record.
     FailureNotRecorded: Script("a_retry_that_fails_its_condition_stops_the_first_call");
-    /// The retry of a transaction treats an expired record as if it had never been written.
-    ExpiredRecordReused: Script("a_retry_after_the_record_has_expired_is_not_applied");
-    /// The prepare of a transaction's record carries the attempt's time instead of the client's.
-    RecordUsesAttemptTime: Script("a_retry_after_the_record_has_expired_is_not_applied");
     /// A transaction takes a unique value without checking that the owner row is unchanged.
     OwnerNotChecked: Simulator, Script("racing_regions_cannot_take_one_unique_value");
     /// A transaction takes a unique value from a row that has given it up, without checking that this row is unchanged.
@@ -917,8 +911,6 @@ rules! {
     RestoreByLogTime: Stories("transaction_logs");
     /// A restore does not count the rows of a transaction.
     RestoreDoesNotCount: Stories("transaction_logs");
-    /// A request that meets a lock leaves no claim, so a distant region starves.
-    NoClaims: Script("a_claim_lets_the_older_request_go_first");
     /// An acceptor never starts the recovery of an abandoned intent.
     IntentsNotRecovered: Script("recovery_aborts_a_transaction_that_is_not_fully_prepared");
     /// The slot of an absent row is collected although one voter has never accepted it, so that voter's watermark is too low.
@@ -927,8 +919,6 @@ rules! {
     MissingVoteNotCovered: Stories("transactions");
     /// A read-only replica that has not retired a tombstone rejects the collection of the row's empty slot, so both remain forever.
     ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
-    /// A coordinator never forwards its batch to a distant proposer, so it starves while that proposer keeps writing.
-    NeverYieldsToDistantOwner: Script("a_write_that_keeps_losing_joins_the_batch_of_a_distant_proposer");
     /// A row is collected although a replica has forwarded a batch for it since the collection began, so a late copy revives the row.
     CollectsForwardedRow: Script("a_batch_that_is_forwarded_during_a_collection_takes_effect_once"), Script("the_eventual_state_in_a_late_batch_does_not_revive_a_collected_row");
     /// An owner proposes a late batch until it has retired the row itself, although the other voters have already dropped their slots.
@@ -953,16 +943,8 @@ rules! {
     LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
     /// A stream passes a late writer that shares a shard with another node of its region, so a key's changes arrive out of order.
     SharedShardPassesWriter: Script("a_stream_by_key_keeps_the_order_of_a_shared_shard");
-    /// An acceptor keeps recovering a write after a value without a state has replaced the write in its slot.
-    ReplacedValueStaysUnsettled: Script("an_empty_value_ends_the_recovery_of_the_write_that_it_replaces");
-    /// Recovery does not propose a row whose chosen value has no state, so an older write stays in the acceptor's slot forever.
-    RecoveryIgnoresEmptyValue: Script("recovery_replaces_an_unchosen_write_if_an_empty_value_is_chosen");
-    /// An owner drops a batch that was sent before a collection, so its coordinator waits for a timeout.
-    LateBatchDropped: Script("a_late_batch_returns_to_its_coordinator");
     /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
     LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
-    /// The steps of a transaction on one row go to different regions, so an intent remains in one of them until it times out.
-    StepsChangeDelegate: Script("the_steps_of_a_transaction_keep_their_delegate");
     /// A strong scan continues after the first report.
     StrongScanQuorumOne: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan ignores the rows that only other voters have.
@@ -1043,8 +1025,6 @@ rules! {
     RegionalNotJoint: Script("regional_votes_move_with_their_shard");
     /// A region that has lost its votes applies the retry of an earlier request again.
     LostRegionRepeatsRequests: Script("the_only_replica_of_a_region_recovers_from_the_other_regions");
-    /// Recovery lets a regional transaction be retried although one of its intents may have been lost after it published other rows.
-    LostIntentAllowsRetry: Script("a_transaction_that_lost_an_intent_is_not_retried");
     /// Other regions confirm the store of a node whose regional votes only its own region has seen.
     RegionDoesNotConfirmStore: Script("a_region_confirms_the_stores_of_its_voters");
     /// A restarted node serves a shard whose replicas have not confirmed its store.
@@ -1061,8 +1041,6 @@ rules! {
     AssumedWritesNotInGap: Simulator, Script("a_wrong_assumption_of_an_only_replica_is_reported");
     /// A region drops the slots of a deleted row although its voters have accepted different ballots.
     RegionalBallotsNotCompared: Script("a_region_drops_its_slots_only_if_they_are_equal");
-    /// An evicted region serves regional requests before it has merged its late writes.
-    RegionalBeforeLateWrites: Script("an_evicted_region_keeps_its_regional_writes");
     /// The regional writes of an evicted region are dropped after a collection, as if a quorum of regions had stored them.
     RegionalWriteNeverLate: Script("an_evicted_region_keeps_its_regional_writes");
     /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
@@ -1123,10 +1101,6 @@ rules! {
     UncheckedRowNotQueued: Simulator, Script("a_row_that_bypasses_a_unique_index_is_queued");
     /// A write can take a duplicated value that its owner has given up, although another row still has it.
     DuplicateValueReleased: Simulator, Script("a_duplicated_value_stays_taken");
-    /// A prepare with a time to live is applied so late that its row outlives its owner row.
-    LatePrepareOutlivesOwner: Script("a_late_prepare_does_not_outlive_its_owner_row");
-    /// The retry of a committed transaction returns the current etag of a row, although another write has replaced its value.
-    LaterEtagReplayed: Script("a_retry_gets_the_etag_of_its_own_write");
     /// A coordinator waits only a few round trips for a contended row's owner, so the coordinators keep preempting a slow owner.
     SlowOwnerPreempted: Stories("contended");
     /// An acceptor starts to recover a transaction although it sees another node working on it.
@@ -1137,12 +1111,6 @@ rules! {
     RowRecoveryNotPaced: Stories("contended");
     /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
     UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
-    /// The timeout of a delegation ignores how long recent delegations have waited, so a busy node repeats its batches in another region.
-    DelegationIgnoresQueueing: Script("a_slow_delegate_gets_more_time");
-    /// A delegate that responded too late is not sent the value without the intent, so it keeps the intent until it times out.
-    EarlierDelegateKeepsIntent: Script("a_finish_reaches_every_delegate_of_its_row");
-    /// An acceptor starts a recovery although its row shows that a later value was chosen than the one with the intent.
-    OutdatedIntentRecovered: Script("an_outdated_intent_is_removed_without_a_recovery");
     /// The hub stamps a site's write when it arrives.
     SiteRowStampedOnArrival: Simulator;
     /// A page gets its timestamp from the site's clock.

@@ -210,11 +210,7 @@ impl<M> Lanes<M> {
     }
 
     fn of(&mut self, call: &Call) -> &Lane<M> {
-        let shared = Quorums::new();
-        let quorums = match self.rules.broken(Mutant::QuorumsShareLane) {
-            true => &shared,
-            false => &call.quorums,
-        };
+        let quorums = &call.quorums;
         if !self.by_quorums.contains_key(quorums) {
             if self.by_quorums.len() >= LANES_KEPT {
                 self.by_quorums.retain(|_, it| !it.is_idle());

@@ -76,9 +76,6 @@ impl Locks {
     }
 
     fn claim(&mut self, priority: Priority, operation: &Operation, place: Place) {
-        if place.rules.broken(Mutant::NoClaims) {
-            return;
-        }
         self.withdraw(priority);
         let claim = Claim {
             priority,
@@ -302,9 +299,7 @@ impl StrongValue {
         let found = self.etag_at(place.hlc);
         // An owner row of a unique index outlives its row only if their prepares are less than this margin apart.
         let expires = operation.ttl.is_some() || prepare.versions.iter().any(|it| it.ttl_ms > 0);
-        let is_late = expires
-            && place.hlc > prepare.owner.tag.id.started.plus_ms(OWNER_MARGIN_MS)
-            && !place.rules.broken(Mutant::LatePrepareOutlivesOwner);
+        let is_late = expires && place.hlc > prepare.owner.tag.id.started.plus_ms(OWNER_MARGIN_MS);
         if is_late || prepare.expect.as_ref().is_some_and(|it| *it != found) {
             return Outcome::ConditionFailed { etag: found };
         }

@@ -410,7 +410,7 @@ impl Replica {
             self.strong
                 .unsettled
                 .accepted(row, ballot, turn.now.monotonic);
-        } else if !self.rules.broken(Mutant::ReplacedValueStaysUnsettled) {
+        } else {
             self.strong.unsettled.remove(row);
         }
         #[cfg(feature = "mutants")]

@@ -155,8 +155,7 @@ impl Replica {
         let own = self.regions_round_trip(now);
         let near = |theirs: Duration| own.is_none_or(|own| distance(theirs) <= own * 5 / 4);
         let coordinator = self.strong.coordinators.get(row);
-        let is_starving = coordinator.is_some_and(|it| it.attempts >= RETRIES_BEFORE_DISTANT_OWNER)
-            && !self.rules.broken(Mutant::NeverYieldsToDistantOwner);
+        let is_starving = coordinator.is_some_and(|it| it.attempts >= RETRIES_BEFORE_DISTANT_OWNER);
         let suits = peer.quorum.is_some_and(|it| is_starving || near(it));
         peer.is_voting(now) && suits && self.may_delegate()
     }

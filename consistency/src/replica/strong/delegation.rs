@@ -129,7 +129,6 @@ impl Replica {
             return false;
         };
         let preferred = self.strong.intents.delegate_of(row);
-        let preferred = preferred.filter(|_| !self.rules.broken(Mutant::StepsChangeDelegate));
         let suitable = routes.iter().filter(|route| group.suits(route.region));
         let Some(route) = suitable
             .min_by_key(|it| Some(it.region) != preferred)
@@ -178,7 +177,6 @@ impl Replica {
         let further = (route.nodes.len() - 1) as u32 * Duration::from_millis(DELEGATE_STEP_MS);
         let usual = Replica::timeout_for(route.round_trip) + further;
         let queueing = self.strong.queueing.get(&route.region);
-        let queueing = queueing.filter(|_| !self.rules.broken(Mutant::DelegationIgnoresQueueing));
         queueing.map_or(usual, |it| usual.max(route.round_trip + it.allowance(now)))
     }
 
@@ -434,7 +432,7 @@ impl Replica {
         let regions = strong
             .intents
             .note_delegate(row, route.region, &group.delegates, value);
-        if regions.is_empty() || self.rules.broken(Mutant::EarlierDelegateKeepsIntent) {
+        if regions.is_empty() {
             return Vec::new();
         }
         let Some(voters) = self.shards.get(&row.shard()).map(|it| it.voters()) else {

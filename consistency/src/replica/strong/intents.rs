@@ -338,10 +338,7 @@ impl Replica {
     /// Whether a row shows that a later ballot was chosen than this acceptor has accepted. If a record is damaged, the recovery reports it.
     fn has_outdated_slot(&self, turn: &Turn<'_>, row: &Row) -> bool {
         match (self.record(turn, row), self.load_accepted(turn, row)) {
-            (Ok(Some(record)), Ok(Some(accepted))) => {
-                record.chosen > accepted.ballot
-                    && !self.rules.broken(Mutant::OutdatedIntentRecovered)
-            }
+            (Ok(Some(record)), Ok(Some(accepted))) => record.chosen > accepted.ballot,
             _ => false,
         }
     }

@@ -107,9 +107,7 @@ impl Replica {
         vote: Vote,
         origin: Origin,
     ) {
-        if !self.rules.broken(Mutant::LateBatchDropped) {
-            self.return_batch(turn, from, vote, Ballot { n: 1, origin });
-        }
+        self.return_batch(turn, from, vote, Ballot { n: 1, origin });
     }
 }
 

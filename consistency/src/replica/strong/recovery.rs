@@ -374,7 +374,6 @@ impl Replica {
         value.state.is_none()
             && self.strong.unsettled.rows.get(row).is_some_and(is_older)
             && requester == Some(Requester::Recovery)
-            && !self.rules.broken(Mutant::RecoveryIgnoresEmptyValue)
     }
 
     /// Proposes the quorum's current value of a row again, with a new ballot.

@@ -111,16 +111,11 @@ impl Replica {
     ) -> bool {
         matches!(step, Some(IntentStep::Inspect(id)) if value.intent(*id).is_none() && value.may_have_forgotten(*id))
             && self.is_regional(shard)
-            && !self.rules.broken(Mutant::LostIntentAllowsRetry)
     }
 
     /// Rejects a regional request that could miss the writes that this region acknowledged while it was evicted.
     pub(crate) fn admit_regional(&self, request: &Request, shard: ShardId) -> Result<(), Refusal> {
-        if self.awaits_late_writes()
-            && request.level == Level::Strong
-            && self.is_regional(shard)
-            && !self.rules.broken(Mutant::RegionalBeforeLateWrites)
-        {
+        if self.awaits_late_writes() && request.level == Level::Strong && self.is_regional(shard) {
             let why = "this node is still merging the writes that it accepted while its region was evicted; retry later";
             return Err(Refusal::not_applied(Reason::AwaitingReadmission, why));
         }

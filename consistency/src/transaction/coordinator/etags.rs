@@ -20,7 +20,6 @@ use super::errors::not_applied;
 use super::plan::Plan;
 use super::reader::observed;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::request::Level;
 use crate::transaction::steps::intent_answer;
 use crate::transaction::{
@@ -39,8 +38,6 @@ struct Search {
     found: Vec<(usize, Bytes)>,
     /// Whether to try all sources, even if the deadline is near.
     is_required: bool,
-    /// Whether a mutant accepts the etag of any write.
-    accepts_any: bool,
 }
 
 /// A write whose etag is unknown.
@@ -52,6 +49,15 @@ struct Missing {
 }
 
 impl Search {
+    fn new(id: TransactionId, missing: Vec<Missing>, is_required: bool) -> Search {
+        Search {
+            id,
+            missing,
+            found: Vec::new(),
+            is_required,
+        }
+    }
+
     fn rows(&self) -> Vec<Row> {
         self.missing.iter().map(|it| it.row.clone()).collect()
     }
@@ -64,7 +70,7 @@ impl Search {
             // The etag of an expired value has a suffix.
             etag.truncate(STAMP_BYTES);
             let is_own = TransactionNumber::of_etag(&etag) == Some(write.writer);
-            match is_own || (self.accepts_any && !etag.is_empty()) {
+            match is_own {
                 true => self.found.push((write.at, etag)),
                 false => self.missing.push(write),
             }
@@ -94,7 +100,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             return Ok(());
         };
         let is_required = self.members.iter().any(|it| it.call.needs_etags);
-        let mut search = self.new_search(id, missing, is_required);
+        let mut search = Search::new(id, missing, is_required);
         let searched = self.search(&mut search).await;
         for (at, etag) in search.found {
             plan.rows[at].etag = etag;
@@ -136,7 +142,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             row: it.row.clone(),
             writer: id.number(),
         });
-        let mut search = self.new_search(id, missing.collect(), true);
+        let mut search = Search::new(id, missing.collect(), true);
         self.search(&mut search).await?;
         committed.replayed_etags = vec![Bytes::new(); call.targets.len()];
         for (at, etag) in search.found {
@@ -144,16 +150,6 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         }
         committed.reply = self.steps().summary.clone();
         Ok(())
-    }
-
-    fn new_search(&self, id: TransactionId, missing: Vec<Missing>, is_required: bool) -> Search {
-        Search {
-            id,
-            missing,
-            found: Vec::new(),
-            is_required,
-            accepts_any: self.reader.steps.broken(Mutant::LaterEtagReplayed),
-        }
     }
 
     /// Fails if an etag is missing that a later call may still find.

@@ -8,7 +8,6 @@ use super::errors::{not_applied, too_old};
 use super::plan::Plan;
 use super::{Coordinator, Participant};
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::request::Applied;
 use crate::transaction::completion::Unfinished;
 use crate::transaction::{Abandoned, Host, IntentAnswer, IntentStep, Member, Recovered, Ticket};
@@ -65,9 +64,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         };
         match read.value {
             Some(value) => Ok(record.decode(&value).is_some_and(|it| it.0 == attempt.id)),
-            None if read.etag.is_empty() || self.steps().broken(Mutant::ExpiredRecordReused) => {
-                Ok(false)
-            }
+            None if read.etag.is_empty() => Ok(false),
             None => Err(too_old()),
         }
     }

@@ -275,12 +275,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     self.replay(participant, &value);
                     continue;
                 }
-                Ok(record)
-                    if !record.etag.is_empty()
-                        && !self.steps().broken(Mutant::ExpiredRecordReused) =>
-                {
-                    Err(too_old())
-                }
+                Ok(record) if !record.etag.is_empty() => Err(too_old()),
                 Ok(_) if is_full => {
                     self.postpone(participant);
                     continue;

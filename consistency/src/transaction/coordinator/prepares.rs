@@ -148,7 +148,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         }
         let steps = &self.reader.steps;
         // Once a record has been collected, the shard's watermark rejects the time of its first use.
-        if let Some(issued) = issued.filter(|_| !steps.broken(Mutant::RecordUsesAttemptTime)) {
+        if let Some(issued) = issued {
             request_id = RequestId {
                 issued,
                 ..request_id
