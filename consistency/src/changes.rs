@@ -526,8 +526,7 @@ impl ChangeReader<'_> {
         // Decide whether `repeats.rs` must search for this version in earlier entries. A version appears in a second log entry only
         // after a strong operation on its row. The row's record shows whether there was such an operation, unless the row was
         // garbage-collected after this version was written. In that case, assume that there was one.
-        let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired)
-            && !rules.broken(Mutant::RewrittenRowRepeats);
+        let may_be_collected = stamp.is_some_and(|it| it.hlc <= self.resolved.retired);
         // A row does not show the operations of other regions.
         let is_regional = self.resolved.topology.is_regional(row.shard().keyspace);
         let is_strong = chosen::is_chosen(change, entry)

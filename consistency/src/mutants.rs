@@ -659,8 +659,6 @@ rules! {
     JoinedUnequal: Simulator;
 
     @test_builds_only
-    /// Repair keeps rejecting a peer's rows after an interrupted tombstone collection has left the peer with a lower watermark.
-    WatermarksNotAligned: Script("repair_aligns_the_watermarks_of_an_interrupted_collection");
     /// An acceptor stores a row's request IDs in several pages, but skips one of the pages that a write has changed.
     RequestIdPageNotRewritten: Stories("request_ids");
     /// A shard transfer copies accepted values without the request IDs that are stored in pages.
@@ -681,12 +679,6 @@ rules! {
     LostKeyspaceServed: Simulator, Script("a_lost_keyspace_does_not_keep_its_node_from_voting"), Script("a_lost_keyspace_serves_only_eventual_reads_of_what_survived");
     /// An amount added to a quota stays in the region that added it, instead of being divided among the regions.
     QuotaNotSpread: Simulator, Script("a_lost_region_strands_only_its_part_of_a_quota");
-    /// A node redistributes the quota shares of the other nodes in its region as if they were its own.
-    SpreadsForeignShares: Script("a_lost_region_strands_only_its_part_of_a_quota");
-    /// A node transfers quota shares to unreachable regions.
-    SpreadToUnreachable: Script("a_quota_is_spread_only_to_reachable_regions");
-    /// When a region becomes reachable again, it receives no shares of the quotas that have not changed since.
-    SpreadNotResumed: Script("a_quota_is_spread_only_to_reachable_regions");
     /// A new replica copies a shard's rows but not its change history.
     HistoryNotMoved: Simulator, Script("history_moves_when_all_regions_are_scaled_at_once");
     /// A delete of a counter subtracts the observed value, so concurrent deletes subtract it twice.
@@ -699,8 +691,6 @@ rules! {
     ClearEndsAfterPage: Simulator;
     /// A clear that fails after it has deleted some rows reports that nothing was applied.
     PartialClearSaysNotApplied: Simulator;
-    /// A new node applies the retry of a request that a removed node with the same name or number has already applied.
-    PredecessorRequestRepeated: Script("a_new_node_does_not_reapply_a_request_of_its_predecessor");
     /// A node that lost its disk does not recover a vote whose value is already in its row.
     LoggedVoteNotRecovered: Script("recovered_votes_answer_retries_without_the_other_voter"), Script("a_recovered_vote_counts_in_a_region_of_several_nodes");
     /// A replica that has a vote for a row ignores a newer vote in a shard transfer.
@@ -719,8 +709,6 @@ rules! {
     OnlyFirstUncommittedChangeSeen: Script("overlapping_atomic_writes_build_on_every_change");
     /// A change stream checks every region for new entries against the cursor's newest timestamp, so it skips a lagging region's entries.
     NewsByNewestRegion: Simulator, Script("a_feed_delivers_late_entries_of_a_lagging_region");
-    /// A feed moves past the expiry of a value without reporting it, if no log entry has arrived.
-    FeedSkipsExpiry: Script("a_feed_reports_an_expiry_without_a_log_entry");
     /// If a feed needs several pages to reach the resolved timestamps, it caches only the last page.
     FeedDropsPartialPage: Simulator, Script("a_feed_serves_only_cursors_at_the_start_of_a_cached_page");
     /// A feed serves a cursor from the next cached page, although that page does not begin at the cursor.
@@ -731,22 +719,16 @@ rules! {
     SegmentDropsLaterMarks: Simulator, Script("history_is_fully_retained_in_every_log_and_segment");
     /// The size limit of the change history also discards the entries of the last five seconds, which must always be kept.
     SizeLimitDropsRecentHistory: Simulator, Script("the_size_limit_keeps_the_last_five_seconds");
-    /// A node does not report a damaged entry that it finds while it sends its change history to a new replica.
-    HistoryDamageHidden: Script("a_new_replica_copies_history_past_a_damaged_entry");
     /// A change stream does not mark a delete as the row's current version after the row's tombstone was collected.
     CollectedDeleteNotCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
     /// A change stream marks a put as the row's current version after the row was deleted and its tombstone was collected.
     CollectedPutIsCurrent: Simulator, Script("a_slow_reader_gets_the_deletes_of_collected_rows");
-    /// A change stream repeats a version after the row was collected and written again.
-    RewrittenRowRepeats: Script("a_version_is_not_repeated_after_its_row_is_collected_and_rewritten");
     /// The session token does not cover the deleted rows that a scan or a listing omitted.
     OmittedRowNotInToken: Simulator, Script("a_row_that_a_page_omitted_stays_deleted"), Script("an_omitted_row_adds_the_dependencies_of_its_delete");
     /// The session token does not cover the removal of a set element that a read did not find.
     RemovedElementNotInToken: Script("a_row_that_a_get_did_not_find_stays_deleted");
     /// The reported time range of lost writes begins where the best-replicated shard ends, so it omits earlier losses in other shards.
     GapFromNewestShard: Simulator, Script("a_loss_in_one_shard_is_reported_though_another_shard_is_ahead");
-    /// A change stream does not report the lost writes of a node that no longer holds the keyspace.
-    FormerWriterLossNotStreamed: Script("a_loss_is_streamed_after_its_region_has_left_the_keyspace");
     /// A node does not record that it is deleting a shard that moved away, so a restart leaves the remaining records on its disk.
     DeletionNotResumed: Simulator, Stories("many_shards");
     /// The deletion of a shard that moved away skips to the next column family after the first chunk of records.
@@ -917,8 +899,6 @@ rules! {
     EmptySlotNotAcceptedByAll: Script("every_voter_remembers_the_requests_of_a_collected_empty_slot");
     /// A voter that has never voted on an internal row agrees to collect it, but does not raise its watermark.
     MissingVoteNotCovered: Stories("transactions");
-    /// A read-only replica that has not retired a tombstone rejects the collection of the row's empty slot, so both remain forever.
-    ReadOnlyBlocksEmptySlot: Script("a_tombstone_of_a_read_only_replica_does_not_block_an_empty_slot");
     /// A row is collected although a replica has forwarded a batch for it since the collection began, so a late copy revives the row.
     CollectsForwardedRow: Script("a_batch_that_is_forwarded_during_a_collection_takes_effect_once"), Script("the_eventual_state_in_a_late_batch_does_not_revive_a_collected_row");
     /// An owner proposes a late batch until it has retired the row itself, although the other voters have already dropped their slots.
@@ -1005,8 +985,6 @@ rules! {
     CopyLeavesIndexFloor: Simulator, Script("a_value_that_a_copy_skipped_does_not_return_to_a_query");
     /// A backfill does not raise the floor of its index.
     BackfillLeavesIndexFloor: Simulator, Script("a_value_from_before_the_index_does_not_return_to_a_query");
-    /// A copied row that replaces the local row also lowers its chosen ballot, so an accepted value stays unsettled without recovery.
-    CopyLowersChosenBallot: Script("a_copied_row_keeps_the_local_chosen_ballot");
     /// When the retry of a forwarded write is rejected, the node forgets that the first attempt may have been applied.
     RejectedRetryForgetsFirstAttempt: Script("a_rejected_retry_does_not_make_a_forwarded_write_look_new");
     /// A regional write raises the strong version, so the region with the most writes wins instead of the last writer.
@@ -1043,8 +1021,6 @@ rules! {
     RegionalBallotsNotCompared: Script("a_region_drops_its_slots_only_if_they_are_equal");
     /// The regional writes of an evicted region are dropped after a collection, as if a quorum of regions had stored them.
     RegionalWriteNeverLate: Script("an_evicted_region_keeps_its_regional_writes");
-    /// A row that is repaired from another region loses its ballot, and nothing settles its accepted value again.
-    RepairedRegionalRowNotSettled: Script("a_row_from_another_region_is_settled_again");
     /// A regional write that loses to another region's write before it is logged does not enter the conflict log.
     UnloggedLoserNotRecorded: Script("a_write_that_loses_before_it_is_logged_enters_the_conflict_log");
     /// A replica leaves tombstone collection to another region's leader, although only its own region can repair its votes.
@@ -1083,8 +1059,6 @@ rules! {
     FullDiskDoesNotForward: Simulator, Script("a_replica_with_a_full_disk_forwards_writes");
     /// A replica with a full disk accepts the writes that its peers forward.
     FullDiskAcceptsForwards: Simulator, Script("a_replica_with_a_full_disk_forwards_writes");
-    /// A retry of the last batch of tombstones abandons the search in another shard.
-    RetryAbandonsSearch: Script("a_retry_does_not_end_the_tombstone_search_of_another_shard");
     /// A replica admits a strong write that was planned without a unique index that the replica knows.
     OutdatedPlanAdmitted: Simulator, Script("a_write_from_an_older_catalog_is_rejected");
     /// A coordinator keeps proposing a batch from before a unique index.
@@ -1109,8 +1083,6 @@ rules! {
     SlowRecoveryJoined: Stories("contended");
     /// An acceptor keeps starting recoveries of unsettled rows at its full rate, although its earlier ones do not finish.
     RowRecoveryNotPaced: Stories("contended");
-    /// A put that keeps the expiry ignores the writes in its node's uncommitted log entries.
-    UncommittedExpiryNotKept: Script("a_put_keeps_the_expiry_of_an_uncommitted_write");
     /// The hub stamps a site's write when it arrives.
     SiteRowStampedOnArrival: Simulator;
     /// A page gets its timestamp from the site's clock.
@@ -1247,10 +1219,6 @@ rules! {
     SharedEntryAmongNeighbors: Simulator, Script("puts_share_an_entry_only_at_the_sole_replica_of_a_region");
     /// The puts of a batch write that share a log entry get the same timestamp and etag.
     SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
-    /// A change stream reads past the last time for which its index of expiry times is complete, and omits the later expiries.
-    ExpiriesPassHorizon: Script("a_stream_reports_the_expiries_beyond_a_full_index");
-    /// A feed renews its index of expiry times from a scan alone, and omits the expiries of the rows that were written during the scan.
-    RenewalOmitsChanges: Script("a_stream_reports_the_expiry_of_a_row_written_during_a_renewal");
     /// Intents time out as soon on a slow link as on a fast link, so that recoveries compete with live coordinators.
     SlowLinkRecovered: Stories("contended");
     /// A transaction that has run out of time on a slow link starts again at the end of its rows' queues.

@@ -183,8 +183,7 @@ impl Cursor {
         let gaps = resolved.gaps.iter().copied().filter(is_passed);
         // If rebalancing has advanced since the cursor was issued, also report the losses of nodes that no longer hold these shards.
         // The reader may have received the lost writes while such a node still held them.
-        let has_moved = self.times.stage() < next.times.stage()
-            && !resolved.rules.broken(Mutant::FormerWriterLossNotStreamed);
+        let has_moved = self.times.stage() < next.times.stage();
         let is_inside = |(region, node, gap): &(RegionId, NodeId, Gap)| {
             gap.holds(self.times.of_node(*region, *node))
         };

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use super::{ChangeReader, ChangesError, Cursor, Kind, Page, RowChange, decode};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::replica::Resolved;
@@ -60,7 +60,6 @@ pub struct Ends {
     extent: Option<(Vec<ShardId>, Context)>,
     /// During a renewal, the index of the changes since the renewal began.
     renewal: Option<Box<Ends>>,
-    rules: Rules,
 }
 
 impl Default for Ends {
@@ -82,7 +81,6 @@ impl Ends {
             scanned_at: position,
             extent: None,
             renewal: None,
-            rules: Rules::default(),
         }
     }
 
@@ -112,7 +110,6 @@ impl Ends {
         let mut ends = Ends {
             start: since.unwrap_or(Hlc::ZERO),
             extent: cursor.map(|_| (resolved.shards.clone(), resolved.held().clone())),
-            rules: resolved.rules,
             ..Ends::empty(since.unwrap_or(resolved.times.newest()), bytes_max)
         };
         let mut outcome = Ok(());
@@ -206,9 +203,6 @@ impl Ends {
         *self = scanned;
         self.position = self.position.max(changed.position);
         self.narrow(changed.start, changed.horizon);
-        if self.rules.broken(Mutant::RenewalOmitsChanges) {
-            return;
-        }
         for (row, ends) in &changed.by_row {
             self.set(row, *ends);
         }
@@ -324,8 +318,7 @@ impl ChangeReader<'_> {
             budget = budget.saturating_sub(size_of::<RowChange>() + row.as_bytes().len());
             budget == 0
         });
-        let passes_horizon =
-            ends.horizon < newest && !self.resolved.rules.broken(Mutant::ExpiriesPassHorizon);
+        let passes_horizon = ends.horizon < newest;
         Ok(last
             .map(|it| it.0)
             .or(passes_horizon.then_some(ends.horizon)))

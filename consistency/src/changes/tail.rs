@@ -72,8 +72,7 @@ impl Cursor {
     /// between. The cursor must [not be ahead of the resolved timestamps](Cursor::is_covered), and must not be scanning existing rows.
     pub fn skip_to(&self, resolved: &Resolved, ends: Option<&Ends>) -> Option<Page> {
         let next_end = ends.and_then(|it| it.next_after(self.times.newest()));
-        let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest())
-            && !resolved.rules.broken(Mutant::FeedSkipsExpiry);
+        let passes_end = next_end.is_some_and(|it| it <= resolved.times.newest());
         (!passes_end && !resolved.has_news(&self.times)).then(|| self.without_news(resolved))
     }
 }

@@ -82,7 +82,7 @@ impl Replica {
             }
             // An entry can raise the chosen ballot without changing the value or its timestamps, so even an old local row can know of a
             // later ballot than the sender. This replica never applies that entry again.
-            Some(mine) if !mine.retired && !self.rules.broken(Mutant::CopyLowersChosenBallot) => {
+            Some(mine) if !mine.retired => {
                 let chosen = mine.chosen.max(theirs.chosen);
                 Record { chosen, ..theirs }
             }
@@ -110,11 +110,10 @@ impl Replica {
     /// Marks a regional row as unsettled if a copy has replaced it. A copy from another region lacks this region's ballot.
     pub(crate) fn note_replaced_row(&mut self, turn: &Turn<'_>, row: &Row, chosen: Ballot) {
         if self.is_regional(row.shard())
-&& !self.rules.broken(Mutant::RepairedRegionalRowNotSettled)
-// The next vote reports a damaged slot.
-&& let Ok(Some(accepted)) = self.load_accepted(turn, row)
-&& accepted.value.state.is_some()
-&& chosen < accepted.ballot
+            // The next vote reports a damaged slot.
+            && let Ok(Some(accepted)) = self.load_accepted(turn, row)
+            && accepted.value.state.is_some()
+            && chosen < accepted.ballot
         {
             self.strong
                 .note_unsettled(row, accepted.ballot, turn.now.monotonic);

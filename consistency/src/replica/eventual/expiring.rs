@@ -3,7 +3,6 @@
 
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::topology::ValueType;
 use crate::unstable::{Capability, Command, Reason, Refusal, Request};
 use crate::value::{Actor, Element, State, Update, Writer};
@@ -59,7 +58,6 @@ impl Replica {
         applied: Option<&'a State>,
     ) -> Option<&'a State> {
         let held = self.shards.get(&row.shard());
-        let held = held.filter(|_| !self.rules.broken(Mutant::UncommittedExpiryNotKept));
         let entries = held.into_iter().flat_map(|it| it.uncommitted.iter());
         let changes = entries.flat_map(|(_, own)| &own.entry.changes);
         let uncommitted = changes.filter(|it| it.row == *row).map(|it| &it.state);

@@ -489,8 +489,7 @@ impl Replica {
         if request.retry_of.is_none() && self.rules.broken(Mutant::RepetitionTaken) {
             return Hlc::ZERO;
         }
-        let may_have_predecessor = self.eventual.recent.has_joined
-            && !self.rules.broken(Mutant::PredecessorRequestRepeated);
+        let may_have_predecessor = self.eventual.recent.has_joined;
         let sure = (self.votes() && !may_have_predecessor) || request.retry_of.is_none();
         let recent = &self.eventual.recent;
         if sure || self.rules.broken(Mutant::RetryTakenInDoubt) {

@@ -145,17 +145,14 @@ impl Replica {
 
     /// Updates the peers that can receive shares, and requests a scan if unchanged rows may need a transfer now.
     fn note_receivers(&mut self, now: Duration) {
-        let ignores_reach = self.rules.broken(Mutant::SpreadToUnreachable);
         let peers = self.peers.iter();
-        let able = peers.filter(|(node, peer)| {
-            (peer.is_voting(now) || ignores_reach) && !self.is_evicted(**node)
-        });
+        let able = peers.filter(|(node, peer)| peer.is_voting(now) && !self.is_evicted(**node));
         let receivers: BTreeSet<NodeId> = able.map(|(node, _)| *node).collect();
         let stage = self.moves().since;
         let spreading = &mut self.eventual.spreading;
         let before = spreading.receivers.as_ref();
         let is_known = before.is_some_and(|it| receivers.is_subset(it)) && spreading.stage == stage;
-        spreading.needs_scan |= !is_known && !self.rules.broken(Mutant::SpreadNotResumed);
+        spreading.needs_scan |= !is_known;
         (spreading.receivers, spreading.stage) = (Some(receivers), stage);
     }
 
@@ -173,10 +170,7 @@ impl Replica {
         let regions = self.reachable_shares(&row, &quota);
         let shares: BTreeMap<RegionId, u64> =
             regions.iter().map(|(region, it)| (*region, it.0)).collect();
-        let mut own = self.own_share(&row, &quota);
-        if self.rules.broken(Mutant::SpreadsForeignShares) {
-            own = u64::MAX;
-        }
+        let own = self.own_share(&row, &quota);
         let amounts = transfers(&shares, self.me.region, own).into_iter();
         let to_node = |(region, amount): (RegionId, u64)| Some((regions.get(&region)?.1, amount));
         let gifts: Vec<(NodeId, u64)> = amounts.filter_map(to_node).collect();

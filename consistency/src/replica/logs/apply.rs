@@ -176,9 +176,7 @@ impl Replica {
             self.apply_entry(turn, writer, entry);
             // A new replica also copies the logs of the node that previously had its node number. It did not accept the requests in those
             // logs, so it records them as accepted elsewhere.
-            let is_foreign = origin.node != self.me.node
-                || (self.is_learner(shard)
-                    && !self.rules.broken(Mutant::PredecessorRequestRepeated));
+            let is_foreign = origin.node != self.me.node || self.is_learner(shard);
             if is_foreign {
                 for id in entry.request_ids() {
                     self.eventual.recent_mut().note_accepted_elsewhere(id);

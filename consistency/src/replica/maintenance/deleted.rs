@@ -90,7 +90,6 @@ impl Replica {
             && !batch
                 .as_ref()
                 .is_some_and(|it| it.0 == shard && it.1 <= after)
-            && !self.rules.broken(Mutant::RetryAbandonsSearch)
         {
             self.note_deleted(shard, Hlc::ZERO);
         }

@@ -257,7 +257,6 @@ impl Replica {
         if !self.maintenance.collection.has(RoundKind::Tombstones)
             && self.votes()
             && self.may_collect(turn.now, shard)
-            && !self.rules.broken(Mutant::WatermarksNotAligned)
             && ends_ms < self.clock.moment(turn.now).ms()
         {
             self.begin_round(turn, RoundKind::Tombstones, shard, Vec::new(), Ballot::ZERO);
@@ -699,8 +698,7 @@ impl Replica {
         let has_state = tombstone.state != NO_STATE;
         // A read-only replica may have missed the phase in which the voters retired a tombstone. The voters repeat that phase only after
         // they have collected the row's empty slot, so the tombstone must not block the slot's collection.
-        let ignores_tombstone =
-            !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyBlocksEmptySlot);
+        let ignores_tombstone = !self.serves(request.shard);
         let other = |it: &Record| match has_state {
             true => it.state.is_found(moment) || it.state.digest() != tombstone.state,
             false => !it.retired && (it.state.is_found(moment) || !ignores_tombstone),

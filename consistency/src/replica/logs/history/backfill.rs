@@ -20,7 +20,6 @@ use crate::effect::Note;
 use crate::key::{Order, ShardId};
 use crate::layout;
 use crate::message::Prefix;
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::Entry;
 use crate::unstable::{HistoryRequest, HistoryRun};
@@ -58,7 +57,7 @@ impl Replica {
                 runs.push(run);
             }
         }
-        if damage.is_some() && !self.rules.broken(Mutant::HistoryDamageHidden) {
+        if damage.is_some() {
             turn.note(Note::DamageMet);
             self.damage = damage;
         }
