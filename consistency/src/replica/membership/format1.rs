@@ -2,8 +2,8 @@
 //! It also has no *seals*, by which a region decides where one writer's logs end.
 //!
 //! A cluster uses these protocols during an upgrade, or while the setting `format_max` holds it at format 1. Support for them ends with the
-//! first release after 2027-12-31, as does support for the code in `roster.rs`, `message/format1.rs` and the node's
-//! `service/proposals/format1.rs`.
+//! first release after 2027-12-31, as does support for the code in `message/format1.rs` and the node's `service/proposals/format1.rs`.
+//! `roster.rs` stays, because it is public and is needed to open old stores.
 //!
 //! In place of seals, the replicas of a region keep a *roster*: the list of the replicas that may write, with the ends
 //! of their closed logs. [`crate::roster`] defines it. A shard's logs in one region follow either rosters or seals,
