@@ -1,17 +1,13 @@
 //! Stored formats: the version number of the on-disk records and the peer protocol.
 //!
-//! A build reads every format up to [`newest`]. `docs/internals/glossary.md` defines the terms in the table below.
+//! A build reads every format up to [`newest`].
 //! Nodes negotiate the format that they write ([`crate::greeting`]), so a cluster can be upgraded one node at a time
 //! and can be rolled back.
 //!
-//! | Format | Changes |
-//! | --- | --- |
-//! | 1 | The first release |
-//! | 2 | Seals replace rosters, so that a log continues across restarts; the [configuration](crate::configuration) |
-//! | 3 | Counter resets; expiring counters and elements; change history that moves with its shard; new consumer records; reuse of node numbers |
-//! | 4 | Loss marks in session tokens; log entries that stay in the journal; transactions; indexes; strong scans |
-//! | 5 | Log entries that the puts of a batch write share. New encodings of intents, transaction steps and strong operations: combined transactions, `keep_ttl`, and recovery without a narrower keyspace; shared frames for log messages |
-//! | 6 | Unique indexes that reject fields of another type |
+//! Format 2 adds the [configuration](crate::configuration), and replaces rosters with seals so that a log continues across restarts.
+//! `consistency/src/unstable/capability.rs` lists the changes of the later formats.
+
+use hansa_consistency::unstable::Capability;
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;
@@ -34,4 +30,18 @@ pub fn newest() -> u8 {
     {
         CURRENT
     }
+}
+
+/// The error message for a request that needs a capability which the cluster does not allow yet.
+pub(crate) fn upgrade_needed(capability: Capability) -> String {
+    upgrade_needed_for(capability.description(), capability)
+}
+
+/// Like [`upgrade_needed`], but names the feature more precisely than the capability's description.
+pub(crate) fn upgrade_needed_for(feature: &str, capability: Capability) -> String {
+    format!(
+        "support for {feature} requires stored format {}, which the cluster does not write yet; nothing was changed. Upgrade and start \
+         all nodes, remove any `format_max` setting, and try again",
+        capability.first_format()
+    )
 }

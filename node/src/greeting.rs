@@ -19,11 +19,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use hansa_consistency::codec::Encode;
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_CONFIGURED};
+use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Opened;
+use hansa_consistency::unstable::Capability;
 use hansa_proto::v1::PeerHello;
 
 use crate::driver::DriverHandle;
@@ -129,24 +130,15 @@ impl Greeting {
         }
     }
 
-    /// Whether the core has been notified that all nodes read format 2 or a newer one.
-    pub(crate) fn has_announced_format_2(&self) -> bool {
-        self.formats.driver.is_some() && self.formats.written() >= FORMAT_CONFIGURED
+    /// Whether this node writes a format that allows the capability. From format 3 on, a true result is permanent and takes no lock.
+    pub(crate) fn allows(&self, capability: Capability) -> bool {
+        capability.is_in(self.formats.agreed.load(Ordering::Acquire))
+            || capability.is_in(self.formats.written())
     }
 
-    /// Whether all nodes have agreed on format 3 or a newer one. Once true, it stays true.
-    pub(crate) fn writes_format_3(&self) -> bool {
-        self.formats.written() >= FORMAT_3
-    }
-
-    /// Whether all nodes have agreed on format 4 or a newer one. Once true, it stays true.
-    pub(crate) fn writes_format_4(&self) -> bool {
-        self.formats.written() >= FORMAT_4
-    }
-
-    /// Whether all nodes have agreed on format 5 or a newer one, and the core has been notified. Once true, it stays true. Takes no lock.
-    pub(crate) fn writes_format_5(&self) -> bool {
-        self.formats.agreed.load(Ordering::Acquire) >= FORMAT_5
+    /// Whether the core has been notified of a format that allows the capability.
+    pub(crate) fn has_announced(&self, capability: Capability) -> bool {
+        self.formats.driver.is_some() && self.allows(capability)
     }
 
     /// Whether the cluster writes this format or a newer one, according to the handshakes so far. `None` if they do not show that. The
@@ -322,6 +314,7 @@ impl Formats {
 
 #[cfg(test)]
 mod tests {
+    use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
     use hansa_consistency::port::Write;
 
     use super::*;
@@ -383,7 +376,7 @@ mod tests {
             let hello = greeting.hello();
             assert_eq!((hello.format_version, hello.newest_format), ours);
         }
-        assert!(greeting.writes_format_3());
+        assert!(greeting.allows(Capability::Zones));
     }
 
     #[test]
@@ -445,7 +438,7 @@ mod tests {
                 let (hello, announced) = (greeting.hello(), most.unwrap_or(format::CURRENT));
                 assert_eq!(hello.format_version, u32::from(expected), "{most:?} {last}");
                 assert_eq!(hello.newest_format, u32::from(announced));
-                assert_eq!(greeting.writes_format_5(), expected >= FORMAT_5);
+                assert_eq!(greeting.allows(Capability::KeepTtl), expected >= FORMAT_5);
                 assert_eq!(greeting.cluster_writes(new), Some(expected == new));
                 assert_eq!(greeting.cluster_writes(old), Some(true));
             }
@@ -476,7 +469,7 @@ mod tests {
         }
         assert_eq!(greeting.hello().format_version, 2);
         greeting.negotiate_format(&Names::new(&file).unwrap());
-        assert!(greeting.writes_format_3());
+        assert!(greeting.allows(Capability::Zones));
     }
 
     /// Returns the format that a node writes after each entry of `told`, which is a peer and the newest format that the peer reads.

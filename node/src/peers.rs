@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::DetachedRequestIds;
-use hansa_consistency::unstable::Envelope;
+use hansa_consistency::unstable::{Capability, Envelope};
 use hansa_proto::v1::{PeerFrame, peer_frame};
 use prost::Message as _;
 use tokio::runtime::Handle;
@@ -156,7 +156,8 @@ impl PeerSender for Outboxes {
                 crossing.sent_bytes.inc_by(bytes as u64);
             }
         };
-        if self.greeting.get().is_some_and(|it| it.writes_format_5())
+        let allows = |capability| self.greeting.get().is_some_and(|it| it.allows(capability));
+        if allows(Capability::PackedMessages)
             && let Some(message) = Packable::of(&envelope)
         {
             return match outbox.push_packed(&message) {
@@ -164,7 +165,7 @@ impl PeerSender for Outboxes {
                 None => dropped(message.entry_bytes()),
             };
         }
-        let ids = match self.greeting.get().is_some_and(|it| it.writes_format_3()) {
+        let ids = match allows(Capability::PagedRequestIds) {
             true => DetachedRequestIds::detach(&mut envelope.message),
             false => None,
         };

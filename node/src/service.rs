@@ -51,11 +51,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::Either;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
 use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Command, Reason, Reply, Request};
+use hansa_consistency::unstable::{Capability, Command, Reason, Reply, Request};
 use hansa_proto::v1;
 use tonic::Status;
 
@@ -286,10 +285,12 @@ impl Edge {
         self.check_joined()?;
         if request.level == Level::Strong && matches!(request.command, Command::Scan(_)) {
             // If the format is known to be older, the core rejects the scan.
-            self.await_format(FORMAT_4, request.deadline).await?;
+            self.await_allows(Capability::StrongScans, request.deadline)
+                .await?;
         }
         if request.keeps_ttl {
-            self.require_keep_ttl_format(request.deadline).await?;
+            self.require_capability(Capability::KeepTtl, request.deadline)
+                .await?;
         }
         let late = match request.command.is_read() {
             true => Applied::No,

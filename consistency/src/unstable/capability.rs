@@ -45,8 +45,9 @@ capabilities! {
         LostKeyspaceRecovery = "recovering a node that has lost a keyspace",
         PagedRequestIds = "storing and sending the request IDs of a strong row separately from its value",
         EarlyPromises = "sending a promise before it is synced",
-        ParkedChanges = "parking the changes of a consumer",
-        PointInTimeRestore = "gathering logged changes for a backup, and restoring to a time",
+        ParkedChanges = "parking the changes of a consumer in internal rows",
+        GatheredLogs = "gathering logged changes for a backup",
+        PointInTimeRestore = "restoring to a time",
     }
     FORMAT_4 {
         Transactions = "transactions",
@@ -75,8 +76,8 @@ capabilities! {
         BackgroundHistoryCopy = "copying the change history while a replica votes, also after a data loss",
         OmittedDeadRows = "omitting dead rows from strong queries",
         PackedMessages = "packed messages and rows between nodes",
-        RestoreRecords = "recording restores, and the times at which a hub applied uploads",
-        EndpointRows = "internal rows for the retries and streams of the DynamoDB API",
+        RestoreRecords = "recording restores and the times of uploads from edge sites",
+        EndpointRows = "the internal rows of DynamoDB retries and streams",
         OverlappedSyncs = "overlapping the syncs of the journal",
     }
     FORMAT_6 {

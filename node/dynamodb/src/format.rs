@@ -35,18 +35,18 @@ pub(crate) struct FormatHistory {
 
 impl FormatHistory {
     /// Notes the present format of a node that has tables.
-    pub(crate) fn note(&self, writes_format_5: bool) {
-        if writes_format_5 {
+    pub(crate) fn note(&self, has_internal_rows: bool) {
+        if has_internal_rows {
             self.format_5_since.get_or_init(Instant::now);
         } else {
             *lock(&self.format_4_at) = Some(Instant::now());
         }
     }
 
-    pub(crate) fn old_markers(&self, writes_format_5: bool) -> OldMarkers {
+    pub(crate) fn old_markers(&self, has_internal_rows: bool) -> OldMarkers {
         let is_recent = |at: Instant| at.elapsed() < FORMAT_SPREADS_WITHIN;
         match self.format_5_since.get() {
-            _ if !writes_format_5 => OldMarkers::InUse,
+            _ if !has_internal_rows => OldMarkers::InUse,
             Some(since) if since.elapsed() >= OLD_MARKERS_LAST => OldMarkers::Expired,
             _ if lock(&self.format_4_at).is_some_and(is_recent) => OldMarkers::InUse,
             _ => OldMarkers::Expiring,

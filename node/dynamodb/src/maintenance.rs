@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
-use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::Observed;
+use hansa_consistency::unstable::{Capability, Reason};
 use hansa_node::unstable::endpoint::{Address, LocalNode, Page, Query};
 use hansa_proto::v1::{self, Level};
 use tokio::sync::Semaphore;
@@ -112,7 +112,7 @@ impl Maintenance {
                 .ok()
         };
         for table in self.catalog.known_tables() {
-            self.format.note(self.node.writes_format_5());
+            self.format.note(self.node.allows(Capability::EndpointRows));
             self.catalog.complete(&table);
             let job = format!(
                 "{}/{}",

@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::unstable::Capability;
 use hansa_node::unstable::endpoint::{Endpoint, EndpointBody, LocalNode, Rejection, level_name};
 use hansa_proto::v1::{Level, RequestOptions};
 use http::header::{CONNECTION, CONTENT_TYPE, DATE};
@@ -214,7 +215,7 @@ impl Service {
         let json: &[u8] = &decoded;
         call.attempt = attempt.unwrap_or(Attempt::ONLY);
         call.id = attempt
-            .filter(|_| self.node.writes_format_5())
+            .filter(|_| self.node.allows(Capability::EndpointRows))
             .and_then(|it| WriteId::new(it, call.client.name(), target, json));
         call.host = header(head, "host").unwrap_or_default();
         call.reads = self

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use hansa_consistency::key::RegionId;
+use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 
 pub(crate) use self::findings::{BlockedUploads, ForeignUser};
@@ -20,6 +21,7 @@ pub(super) use self::validation::problems;
 use super::grant::{Grant, USER_PLACEHOLDER, Verb};
 use super::rules::{Rules, User};
 use super::{Access, Principal};
+use crate::format::upgrade_needed_for;
 use crate::settings::Names;
 
 /// The expanded prefixes of one user in one keyspace.
@@ -131,11 +133,7 @@ impl Rules {
     ///
     /// A node that predates format 4 cannot parse `download`, `upload`, `fields` and `purpose`. It would keep its old rules, and miss later
     /// revocations. If the current rules use one of them, the cluster already writes format 4, even if this node has not learned that yet.
-    pub(crate) fn format_problem(
-        &self,
-        current: &Rules,
-        writes_format_4: bool,
-    ) -> Option<&'static str> {
+    pub(crate) fn format_problem(&self, current: &Rules, is_allowed: bool) -> Option<String> {
         let has_links = |rules: &Rules| rules.roles.values().flatten().any(Grant::is_link);
         let minimizes = |rules: &Rules| {
             rules.roles.values().flatten().any(|it| it.fields.is_some())
@@ -149,28 +147,19 @@ impl Rules {
                 .any(|it| it.may.contains(&Verb::Tables))
                 || rules.users.values().any(|it| !it.keys.is_empty())
         };
-        if writes_format_4 || has_links(current) || minimizes(current) || uses_tables(current) {
+        if is_allowed || has_links(current) || minimizes(current) || uses_tables(current) {
             return None;
         }
-        if uses_tables(self) {
-            return Some(
-                "access keys and the permission `tables` require stored format 4, which the \
-                 cluster does not write yet; nothing was changed. Upgrade and start all nodes, \
-                 remove any `format_max` setting, and try again",
-            );
-        }
-        if has_links(self) {
-            return Some(
-                "the permissions `download` and `upload` require stored format 4, which the \
-                 cluster does not write yet; nothing was changed. Upgrade and start all nodes, \
-                 remove any `format_max` setting, and try again",
-            );
-        }
-        minimizes(self).then_some(
-            "`fields` and `purpose` require stored format 4, which the cluster does not write \
-             yet; nothing was changed. Upgrade and start all nodes, remove any `format_max` \
-             setting, and try again",
-        )
+        let feature = if uses_tables(self) {
+            "access keys and the permission `tables`"
+        } else if has_links(self) {
+            "the permissions `download` and `upload`"
+        } else if minimizes(self) {
+            "`fields` and `purpose`"
+        } else {
+            return None;
+        };
+        Some(upgrade_needed_for(feature, Capability::ExtendedAccessRules))
     }
 
     /// The names of the users with a `download` or `upload` grant, in order.

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::stream;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::RequestIdEncoder;
+use hansa_consistency::unstable::Capability;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::transport::{Channel, Endpoint};
@@ -304,7 +305,7 @@ impl Link {
                 return Some((hello, (None, outbox, traffic, encoder, greeting)));
             }
             let mut parcel = encode_request_ids(&mut encoder, outbox.next(number).await?);
-            if greeting.writes_format_5() {
+            if greeting.allows(Capability::PackedMessages) {
                 parcel = pack_rows(parcel);
             }
             traffic.count(parcel.kind, parcel.bytes);

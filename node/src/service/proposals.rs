@@ -15,9 +15,9 @@ pub(super) mod levels;
 use std::sync::Arc;
 
 use hansa_backup::predecessor::FIRST_CONFIGURATION;
-use hansa_consistency::configuration::{Change, Configuration, FORMAT_CONFIGURED, Proposal};
+use hansa_consistency::configuration::{Change, Configuration, Proposal};
 use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{Capability, Reason};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -138,7 +138,7 @@ impl Edge {
         match status.may_configure
             || self
                 .greeting()
-                .is_some_and(|it| it.has_announced_format_2())
+                .is_some_and(|it| it.has_announced(Capability::Configurations))
         {
             true => Ok(()),
             false => Err(Failure::change_refused(self.not_upgraded(&names))),
@@ -149,7 +149,8 @@ impl Edge {
     /// changes. The message names the nodes that have not reported support for the required format.
     fn not_upgraded(&self, names: &Names) -> String {
         let greeting = self.greeting();
-        let reads = |node| greeting.iter().any(|it| it.reads(node, FORMAT_CONFIGURED));
+        let format = Capability::Configurations.first_format();
+        let reads = |node| greeting.iter().any(|it| it.reads(node, format));
         let behind = names.members().filter(|(node, _)| !reads(*node));
         let behind: Vec<&str> = behind.map(|(node, _)| names.node_name(node)).collect();
         if behind.is_empty() {
@@ -158,7 +159,7 @@ impl Edge {
                 .to_owned();
         }
         format!(
-            "configuration changes require stored format {FORMAT_CONFIGURED}, but these nodes \
+            "configuration changes require stored format {format}, but these nodes \
              have not reported that they support it: {}; upgrade and start them, and do not set \
              `format_max` to a lower format",
             behind.join(", ")

@@ -22,8 +22,8 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 
 use super::Edge;
@@ -32,6 +32,7 @@ use super::indexes::catalog::restores::{RESUMED, RestoreRecord};
 use crate::access::Principal;
 use crate::audit::timestamp;
 use crate::failure::Failure;
+use crate::format::upgrade_needed;
 
 /// The longest name of a predecessor's cluster or keyspace, in bytes. It bounds the size of the configuration.
 const PREDECESSOR_NAME_BYTES_MAX: usize = 255;
@@ -85,7 +86,7 @@ impl Edge {
             .collect();
         let is_change = self.with_restores(|it| it.clone().record_losses(&reported, &checked));
         // A node without a quorum of all of its shards cannot confirm an older format, but must still be able to change the topology.
-        if !is_change || !matches!(self.writes_format(FORMAT_5), Ok(true)) {
+        if !is_change || !self.allows(Capability::RestoreRecords) {
             return Ok(());
         }
         let edit = |catalog: &mut Catalog| {
@@ -129,11 +130,9 @@ impl Edge {
         record: &RestoreRecord,
         abandons: bool,
     ) -> Result<v1::RecordRestoreReply, Failure> {
-        if !self.writes_format(FORMAT_5)? {
-            return Err(Failure::not_served(
-                "recording a restore requires stored format 5, which the cluster does not write yet; nothing was changed. Upgrade and \
-                 start all nodes, remove any `format_max` setting, and try again",
-            ));
+        if !self.try_allows(Capability::RestoreRecords)? {
+            let message = upgrade_needed(Capability::RestoreRecords);
+            return Err(Failure::not_served(message));
         }
         let edit = |catalog: &mut Catalog| {
             // A purged keyspace keeps its record as long as its name, because an offline site knows the keyspace by the record's ID.

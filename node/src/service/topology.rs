@@ -32,10 +32,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::{Change, Configuration, FORMAT_4, MoveRefused};
+use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{Capability, Reason};
 use hansa_proto::v1;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -47,6 +47,7 @@ use super::proposals::undecided;
 use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
+use crate::format::CURRENT;
 use crate::limits::{
     DROPPED_LOOK_EVERY, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX, TOPOLOGY_VALUES_MAX,
 };
@@ -367,21 +368,21 @@ impl Edge {
         let turn = Arc::clone(&self.topology.plan_turn).lock_owned().await;
         let (fleet, now_ms) = (self.fleet(names, &request.leave), self.driver.now().wall_ms);
         let unable = UnavailableVoters::of(&self.driver.status());
-        let (reuse, format) = (self.reuse(names), self.writes_format(FORMAT_4));
+        let reuse = self.reuse(names);
+        let format = self.try_allows(Capability::ManyKeyspaces);
         let (names, request) = (Arc::clone(names), request.clone());
         let planned = spawn_blocking(move || {
             // The work continues if its request is cancelled, so it holds the turn.
             let _turn = turn;
             let plan =
                 |reuse| plan_topology(&names, &fleet, &request, &protected, &unable, now_ms, reuse);
-            let with_format_4 = Reuse {
-                is_supported: true,
-                writes_format_4: true,
+            let upgraded = Reuse {
+                format: CURRENT,
                 ..reuse.clone()
             };
             plan(reuse).map_err(|refused| match format {
                 // Only the stored format prevents the change, and this node does not know the format.
-                Err(unknown) if plan(with_format_4).is_ok() => unknown,
+                Err(unknown) if plan(upgraded).is_ok() => unknown,
                 _ => refused,
             })
         });
@@ -421,15 +422,9 @@ impl Edge {
     /// Returns a warning if few *numbers* are left for new nodes or new keyspaces. Stored data identifies each of them by such a number.
     pub(super) fn number_shortage(&self) -> Option<String> {
         let names = self.names();
-        let of_nodes = names.number_shortage(self.may_reuse_numbers());
+        let of_nodes = names.number_shortage(self.allows(Capability::NodeNumberReuse));
         let warnings = of_nodes.into_iter().chain(names.keyspace_number_shortage());
         warnings.reduce(|first, second| format!("{first}; {second}"))
-    }
-
-    /// Whether the cluster writes stored format 3 or later, in which a new node can get the numeric ID of a removed node.
-    fn may_reuse_numbers(&self) -> bool {
-        let greeting = self.greeting();
-        greeting.is_some_and(|it| it.writes_format_3())
     }
 
     /// Collects the facts that decide which numeric IDs of removed nodes can be given to new nodes.
@@ -447,8 +442,7 @@ impl Edge {
         let members = names.members().map(|(node, _)| node);
         let others = members.filter(|node| *node != self.node);
         Reuse {
-            is_supported: self.may_reuse_numbers(),
-            writes_format_4: self.greeting().is_some_and(|it| it.writes_format_4()),
+            format: self.greeting().map_or(0, |it| it.written_format()),
             known_to_all: others.map(known_to).fold(names.version(), u64::min),
             given_up: BTreeSet::new(),
         }

@@ -31,14 +31,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::configuration::{FORMAT_4, FORMAT_6};
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
     Verdict,
 };
-use hansa_consistency::unstable::{Command, Reason};
+use hansa_consistency::unstable::{Capability, Command, Reason};
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
@@ -215,10 +214,11 @@ impl Edge {
         self.check_transaction_at_site(&keyspaces, call.deadline)
             .await?;
         // If the format is known to be older, the core rejects the first step.
-        self.await_format(FORMAT_4, call.deadline).await?;
-        call.describe(names.topology(), self.writes_format_5());
-        call.has_format_6 = matches!(self.writes_format(FORMAT_6), Ok(true));
-        if call.has_format_6 {
+        self.await_allows(Capability::Transactions, call.deadline)
+            .await?;
+        call.describe(names.topology(), self.allows(Capability::TransactionGroups));
+        call.has_format_6 = self.allows(Capability::SessionsInOutage);
+        if self.allows(Capability::ExactDigests) {
             call.digests.reverse();
         }
         call.measure_link(&self.driver.status());

@@ -1,6 +1,6 @@
 //! Checks `format_max` against the topology file of a new cluster. Later topology changes have their own checks (`topology/apply.rs`).
 
-use hansa_consistency::configuration::{FORMAT_3, FORMAT_4};
+use hansa_consistency::unstable::Capability;
 
 use super::node::Settings;
 use super::{Join, Problem, SettingsError};
@@ -22,12 +22,17 @@ impl Settings {
     fn format_max_problem(&self) -> Option<Problem> {
         let most = self.format_max?;
         let features = [
-            ("a regional keyspace", FORMAT_4, !self.regional.is_empty()),
-            ("a zone", FORMAT_3, !self.zones.is_empty()),
+            (
+                "a regional keyspace",
+                Capability::RegionalKeyspaces,
+                !self.regional.is_empty(),
+            ),
+            ("a zone", Capability::Zones, !self.zones.is_empty()),
         ];
-        let (feature, format, _) = features
+        let (feature, capability, _) = features
             .into_iter()
-            .find(|(_, format, is_used)| *is_used && most < *format)?;
+            .find(|(_, capability, is_used)| *is_used && !capability.is_in(most))?;
+        let format = capability.first_format();
         Some(Problem::new(
             "format_max",
             format!(

@@ -67,9 +67,9 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::{FORMAT_4, FORMAT_5};
 use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family};
+use hansa_consistency::unstable::Capability;
 use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
 
 use self::batch::Update;
@@ -164,7 +164,7 @@ impl Db {
     fn may_downgrade(&self, checkpoint: &Checkpoint) -> bool {
         match self.format.load(Ordering::Relaxed) {
             0 => checkpoint.may_downgrade,
-            format => format < FORMAT_4,
+            format => !Capability::JournalHistory.is_in(format),
         }
     }
 
@@ -250,7 +250,7 @@ impl LsmStore {
 
     /// Whether the node writes a format that rules out a downgrade. Earlier versions cannot follow pointers.
     fn is_upgraded(&self) -> bool {
-        self.db.format.load(Ordering::Relaxed) >= FORMAT_4
+        Capability::JournalHistory.is_in(self.db.format.load(Ordering::Relaxed))
     }
 
     fn close(&mut self) -> Result<(), StoreError> {
@@ -389,7 +389,8 @@ impl RawStore for LsmStore {
 
     fn should_overlap_syncs(&self) -> bool {
         // Earlier versions read only the first copy of a chain (`store/sequence/copy.rs`).
-        self.db.format.load(Ordering::Relaxed) >= FORMAT_5 && lock(&self.db.journal).is_slow()
+        Capability::OverlappedSyncs.is_in(self.db.format.load(Ordering::Relaxed))
+            && lock(&self.db.journal).is_slow()
     }
 
     fn redo(&self, record: &[u8]) -> Result<bool, StoreError> {

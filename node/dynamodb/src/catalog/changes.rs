@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::unstable::Capability;
 use hansa_node::unstable::endpoint::Query;
 use hansa_proto::v1::{Level, ScanRequest};
 use serde::{Deserialize, Serialize};
@@ -131,7 +132,7 @@ impl Catalog {
         table
             .enabled_stream()
             .is_some_and(|it| it.paged_from_ms.is_none())
-            && self.node.writes_format_5()
+            && self.node.allows(Capability::EndpointRows)
     }
 
     /// The indexes that have no native index, because they are new, or because their table was restored.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
+use hansa_consistency::unstable::Capability;
 use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
 use hansa_node::unstable::endpoint::{Access, Address, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
@@ -50,10 +51,10 @@ async fn markers_in(
     key: &Bytes,
     format: &FormatHistory,
 ) -> Result<(Vec<(Address, Access)>, bool)> {
-    let writes_format_5 = native.node.writes_format_5();
-    let old_markers = format.old_markers(writes_format_5);
+    let has_internal_rows = native.node.allows(Capability::EndpointRows);
+    let old_markers = format.old_markers(has_internal_rows);
     let old = Address::new(keyspace, key.clone(), Bytes::new());
-    let new = match writes_format_5 {
+    let new = match has_internal_rows {
         true => Some(markers::row(
             keyspace,
             native.node.shard_of(keyspace, key)?,

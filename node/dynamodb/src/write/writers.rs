@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hansa_consistency::unstable::Capability;
 use hansa_node::unstable::endpoint::Address;
 use hansa_proto::v1::ReplyHeader;
 use tokio::time::Instant;
@@ -133,7 +134,7 @@ impl Writers {
             return Ok(committed);
         }
         let shared = Arc::clone(&mutation);
-        if mutation.table.is_regional || !native.node.writes_format_5() {
+        if mutation.table.is_regional || !native.node.allows(Capability::TransactionGroups) {
             return writer.batches().commit(native, shared).await;
         }
         let (mut results, header) = sequence::commit(native, vec![shared]).await?;

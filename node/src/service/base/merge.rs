@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::Row;
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::topology::{Keyspace, Mixing};
-use hansa_consistency::unstable::{Command, Reason};
+use hansa_consistency::unstable::{Capability, Command, Reason};
 
 use crate::driver::plain;
 use crate::failure::Failure;
@@ -40,7 +39,7 @@ impl Edge {
         if let Err(failure) = merged.await {
             if failure.has_reason(Reason::Invalid) {
                 // The core rejects some rows before format 3.
-                self.writes_format(FORMAT_3)?;
+                self.try_allows(Capability::CounterResets)?;
             }
             return Err(failure);
         }

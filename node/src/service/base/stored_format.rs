@@ -6,12 +6,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{Capability, Reason};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::format::upgrade_needed;
 use crate::greeting::Greeting;
 use crate::limits::MEET_WITHIN;
 use crate::service::Edge;
@@ -31,17 +31,17 @@ impl Edge {
         self.base.greeting.get_or_init(|| Arc::downgrade(greeting));
     }
 
-    /// Whether this node knows that the cluster writes format 5 or a newer one. If so, a request that is submitted afterward finds this
-    /// node's core in that format. Use it to choose an encoding. To reject a request, use [`Edge::await_format`], because `false` can also
+    /// Whether this node knows that the cluster allows the capability. If so, a request that is submitted afterward finds this node's core
+    /// in a format that allows it. Use this to choose an encoding. To reject a request, use [`Edge::try_allows`], because `false` can also
     /// mean that this node does not know the format.
-    pub(crate) fn writes_format_5(&self) -> bool {
-        self.greeting().is_some_and(|it| it.writes_format_5())
+    pub(in crate::service) fn allows(&self, capability: Capability) -> bool {
+        self.greeting().is_some_and(|it| it.allows(capability))
     }
 
-    /// Whether the cluster writes this format or a newer one. Fails with a temporary error if this node does not know.
-    pub(in crate::service) fn writes_format(&self, format: u8) -> Result<bool, Failure> {
+    /// Whether the cluster allows a capability of format 3 or later. Fails with a temporary error if this node does not know.
+    pub(in crate::service) fn try_allows(&self, capability: Capability) -> Result<bool, Failure> {
         // A node that serves no peer port cannot switch formats.
-        let greeting = self.greeting();
+        let (greeting, format) = (self.greeting(), capability.first_format());
         let known = greeting.map_or(Some(false), |it| it.cluster_writes(format));
         // Without a quorum, this node may have missed the switch.
         let has_quorum = || {
@@ -49,40 +49,43 @@ impl Edge {
             status.standing == Standing::Voting && status.strong_available
         };
         known
-            .filter(|writes| *writes || has_quorum())
+            .filter(|is_allowed| *is_allowed || has_quorum())
             .ok_or_else(|| Failure::rejected(Reason::NotHere, UNKNOWN))
     }
 
-    /// Like [`Edge::writes_format`], but a node that has just started waits for its peers, for at most half of the time until `deadline`.
-    pub(in crate::service) async fn await_format(
+    /// Like [`Edge::try_allows`], but a node that has just started waits for its peers, for at most half of the time until `deadline`.
+    pub(in crate::service) async fn await_allows(
         &self,
-        format: u8,
+        capability: Capability,
         deadline: Duration,
     ) -> Result<bool, Failure> {
-        if let Ok(writes) = self.writes_format(format) {
-            return Ok(writes);
+        if let Ok(is_allowed) = self.try_allows(capability) {
+            return Ok(is_allowed);
         }
         let patience = deadline.saturating_sub(self.driver.monotonic()) / 2;
         let patience = patience.min(MEET_WITHIN.saturating_sub(self.started.elapsed()));
         let learned = async {
             let mut driver = self.driver.clone();
-            while self.writes_format(format).is_err() && driver.next_status().await {}
+            while self.try_allows(capability).is_err() && driver.next_status().await {}
         };
         // Box this future, so that it does not enlarge the future of every request.
         let _ = Box::pin(timeout(patience, learned)).await;
-        self.writes_format(format)
+        self.try_allows(capability)
     }
 
-    /// Rejects `keep_ttl` unless all nodes understand it.
-    pub(in crate::service) async fn require_keep_ttl_format(
+    /// Rejects a request as invalid unless the cluster allows the capability. Waits like [`Edge::await_allows`].
+    pub(in crate::service) async fn require_capability(
         &self,
+        capability: Capability,
         deadline: Duration,
     ) -> Result<(), Failure> {
-        if self.await_format(FORMAT_5, deadline).await? {
+        if self.await_allows(capability, deadline).await? {
             return Ok(());
         }
-        let message = "this option requires stored format 5, so nothing was applied; upgrade and start every node of this \
-            cluster, and remove the setting `format_max`";
-        Err(Failure::invalid("keep_ttl", message))
+        let message = upgrade_needed(capability);
+        Err(match capability {
+            Capability::KeepTtl => Failure::invalid("keep_ttl", message),
+            _ => Failure::rejected(Reason::Invalid, message),
+        })
     }
 }

@@ -1,11 +1,11 @@
 //! Describes a linked keyspace from the topology and the restore records.
 
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::sites::{
     HubKeyspace, KeyspaceOrigin, RestoreRecord, combined, id_after_restore,
 };
+use hansa_consistency::unstable::Capability;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::service::Edge;
@@ -19,7 +19,7 @@ pub(super) fn hub_keyspace_id(cluster: &str, id: KeyspaceId) -> u64 {
 impl Edge {
     /// Whether restores can be recorded. A node that does not know assumes so, which at worst makes a site wait.
     fn records_restores(&self) -> bool {
-        self.writes_format(FORMAT_5).unwrap_or(true)
+        self.try_allows(Capability::RestoreRecords).unwrap_or(true)
     }
 
     /// The value of `HubKeyspace.id` after the keyspace's restore, if it has one.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::Level;
@@ -15,7 +14,7 @@ use hansa_consistency::sites::{
     UploadRequest, apply_page,
 };
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::unstable::{Answer, Capability, Command};
 use hansa_consistency::value::State;
 use hansa_proto::v1;
 
@@ -203,6 +202,6 @@ impl HubHost for Upload {
     }
 
     fn writes_format_5(&self) -> bool {
-        matches!(self.edge.writes_format(FORMAT_5), Ok(true))
+        self.edge.allows(Capability::RestoreRecords)
     }
 }

@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::configuration::{Change, FORMAT_4};
+use hansa_consistency::configuration::Change;
+use hansa_consistency::unstable::Capability;
 
 use super::Catalog;
 use crate::failure::Failure;
+use crate::format::upgrade_needed;
 use crate::service::Edge;
 
 impl Edge {
@@ -34,11 +36,9 @@ impl Edge {
                 return Ok(has_changed);
             }
             self.check_can_configure()?;
-            if is_change && !self.writes_format(FORMAT_4)? {
-                return Err(Failure::change_refused(
-                    "indexes require stored format 4, which the cluster does not write yet; nothing was changed. Upgrade and start \
-                     all nodes, remove any `format_max` setting, and try again",
-                ));
+            if is_change && !self.try_allows(Capability::Indexes)? {
+                let message = upgrade_needed(Capability::Indexes);
+                return Err(Failure::change_refused(message));
             }
             let levels = self.newest_levels(known.as_deref()).await?;
             let change = Change::DefaultLevels(catalog.encode_with(&levels));

@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{Row, sort_prefix};
 use hansa_consistency::request::{Applied, Level};
 use hansa_consistency::session::SessionToken;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Command;
 use hansa_consistency::unstable::clear::Clear;
+use hansa_consistency::unstable::{Capability, Command};
 use hansa_proto::v1;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -38,7 +37,8 @@ impl Edge {
             .map_err(|refusal| Failure::from_refusal(self.names().cluster(), refusal))?;
         let scans_strongly =
             options.level == Level::Strong && target.policy.value_type != ValueType::Bundle;
-        if scans_strongly && !self.await_format(FORMAT_4, options.deadline).await? {
+        let deadline = options.deadline;
+        if scans_strongly && !self.await_allows(Capability::StrongScans, deadline).await? {
             clear = clear.without_strong_scans();
         }
         let token = &request.page_token;
@@ -46,7 +46,7 @@ impl Edge {
             return Err(Failure::page_token());
         }
         // Start new pages only in the first half of the remaining time, so that the last page can finish before the deadline.
-        let pause_at = now.monotonic + options.deadline.saturating_sub(now.monotonic) / 2;
+        let pause_at = now.monotonic + deadline.saturating_sub(now.monotonic) / 2;
         while clear.position().is_some() {
             if let Err(cause) = self.clear_page(&mut clear).await {
                 return Err(self.clear_failure(&clear, cause));

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{Capability, Reason};
 use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 
@@ -210,9 +209,9 @@ impl Edge {
         if let Some(problem) = next.problems_added_to(current, &names).first() {
             return Err(Failure::invalid("rules", problem.to_string()));
         }
-        let writes_format_4 = self.writes_format(FORMAT_4);
-        if let Some(why) = next.format_problem(current, matches!(writes_format_4, Ok(true))) {
-            writes_format_4?;
+        let is_allowed = self.try_allows(Capability::ExtendedAccessRules);
+        if let Some(why) = next.format_problem(current, matches!(is_allowed, Ok(true))) {
+            is_allowed?;
             return Err(Failure::invalid("rules", why));
         }
         let now = Dates::of(&self.driver).earlier_ms() / 1000;

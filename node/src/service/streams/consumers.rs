@@ -31,7 +31,7 @@ use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Answer, Command, Reason, Scan};
+use hansa_consistency::unstable::{Answer, Capability, Command, Reason, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
 
@@ -43,6 +43,7 @@ use crate::access::grant::{Need, Verb};
 use crate::dates::Dates;
 use crate::driver::plain;
 use crate::failure::Failure;
+use crate::format::upgrade_needed_for;
 use crate::limits::{
     CONSUMER_NAME_BYTES_MAX, CONSUMER_SLICES, CONSUMER_SLICES_MAX, CONSUMER_TRIES, CONSUMERS_MAX,
     CONSUMERS_WATCHED_EVERY,
@@ -164,9 +165,9 @@ impl Edge {
             return Err(Failure::invalid("create.slices", message));
         }
         // A node of an earlier version would drop the option when it saves the consumer's position.
-        if spec.writers_only && !self.greeting().is_some_and(|it| it.writes_format_5()) {
-            let message = "a consumer with `writers_only` requires stored format 5; omit the option, or upgrade \
-                           and start every node of this cluster, and remove the setting `format_max`";
+        if spec.writers_only && !self.allows(Capability::WritersOnlyConsumers) {
+            let message = upgrade_needed_for("`writers_only`", Capability::WritersOnlyConsumers);
+            let message = format!("{message}, or omit the option");
             return Err(Failure::invalid("create.writers_only", message));
         }
         let or = |given: u32, default: u32| if given == 0 { default } else { given };

@@ -8,6 +8,7 @@ use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::Capability;
 use hansa_consistency::unstable::transaction::{
     Call, Committed, Condition, FunctionRun, Item, ItemChange, Observed, TRANSACTION_BYTES_MAX,
     TRANSACTION_ITEMS_MAX, Verdict, Written, evaluate,
@@ -50,7 +51,8 @@ impl Edge {
             within,
         )?;
         if items.iter().any(|it| it.keeps_ttl) {
-            self.require_keep_ttl_format(options.deadline).await?;
+            self.require_capability(Capability::KeepTtl, options.deadline)
+                .await?;
         }
         let function = request.function.map(|it| FunctionRun {
             id: it.id,

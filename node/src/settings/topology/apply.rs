@@ -11,11 +11,13 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
+use hansa_consistency::unstable::Capability;
 
 use super::dropped::Dropped;
 use super::keyspace_limits;
 use super::names::layout;
 use super::numbers::Reuse;
+use crate::format::{upgrade_needed, upgrade_needed_for};
 use crate::limits::{NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
@@ -149,16 +151,15 @@ impl Names {
         reuse: &Reuse,
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
-        if !reuse.is_supported && self.decided().zones.is_empty() && !next.zones.is_empty() {
-            return Err(ChangeRefused(
-                "zones require stored format 3, which the cluster does not write yet; upgrade and start all nodes, remove \
-                 any `format_max` setting, and try again"
-                    .to_owned(),
-            ));
-        }
-        if !reuse.writes_format_4 && !next.regional.is_subset(&self.decided().regional) {
-            return Err(ChangeRefused("regional quorums require stored format 4, which the cluster does not write yet; upgrade and start all nodes, \
-                 remove any `format_max` setting, and try again".to_owned()));
+        let adds_zones = self.decided().zones.is_empty() && !next.zones.is_empty();
+        let adds_regional = !next.regional.is_subset(&self.decided().regional);
+        for (is_needed, capability) in [
+            (adds_zones, Capability::Zones),
+            (adds_regional, Capability::RegionalKeyspaces),
+        ] {
+            if is_needed && !capability.is_in(reuse.format) {
+                return Err(ChangeRefused(upgrade_needed(capability)));
+            }
         }
         let dropped = self.numbers().dropped;
         let dropped = dropped.followed_by(self.decided(), &mut next, purge, now_ms)?;
@@ -168,8 +169,8 @@ impl Names {
         // `TopologySpec::followed_by` has made this check without the dropped keyspaces. Repeat it, so that it also covers keyspaces that
         // are dropped or restored.
         check_restricted_regions(self, &next)?;
-        check_ttls(self, &next, reuse.is_supported)?;
-        keyspace_limits::check(self, &next, reuse.writes_format_4)?;
+        check_ttls(self, &next, reuse.format)?;
+        keyspace_limits::check(self, &next, reuse.format)?;
         if next.regions().len() > REGIONS_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster can have at most {REGIONS_MAX} region names over its lifetime, including removed regions; reuse \
@@ -177,7 +178,7 @@ impl Names {
             )));
         }
         if next.nodes().len() > NODES_MAX {
-            let remedy = match reuse.is_supported {
+            let remedy = match Capability::NodeNumberReuse.is_in(reuse.format) {
                 true => {
                     "a removed node's number is reused in the same region once all nodes know of the removal, unless the \
                          node was force-removed, so start any stopped nodes and try again"
@@ -261,7 +262,7 @@ fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefuse
 /// The time to live cannot be removed. In a counter, for example, an increment without a time to live has no timestamp, so replicas cannot
 /// determine which earlier increments had expired when it was written. The total would then include expired increments that the writer of
 /// the new increment had not seen.
-fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), ChangeRefused> {
+fn check_ttls(old: &Names, new: &Names, format: u8) -> Result<(), ChangeRefused> {
     for (id, it) in new.named_keyspaces() {
         let [before, after] = [old, new].map(|names| names.is_expiring(id));
         if before && !after {
@@ -271,12 +272,10 @@ fn check_ttls(old: &Names, new: &Names, writes_format_3: bool) -> Result<(), Cha
                 it.name
             )));
         }
-        if after && !before && !writes_format_3 {
-            return Err(ChangeRefused(format!(
-                "the `ttl` of keyspace `{}` requires stored format 3, which the cluster does not write yet; upgrade and start \
-                 all nodes, remove any `format_max` setting, and try again",
-                it.name
-            )));
+        let capability = Capability::ExpiringCollections;
+        if after && !before && !capability.is_in(format) {
+            let feature = format!("the `ttl` of keyspace `{}`", it.name);
+            return Err(ChangeRefused(upgrade_needed_for(&feature, capability)));
         }
     }
     Ok(())
@@ -501,27 +500,27 @@ mod tests {
 
     #[test]
     fn ttl_of_a_set_requires_format_3_and_cannot_be_removed() {
-        let apply = |from: &Names, value: &str, is_supported: bool| {
+        let apply = |from: &Names, value: &str, format: u8| {
             let wanted = from.decided().with_values(&[value.to_owned()]).unwrap();
             let reuse = Reuse {
-                is_supported,
+                format,
                 ..Reuse::default()
             };
             let next = from.applying(&wanted, &[], 0, &reuse);
             next.map(|it| it.0).map_err(|it| it.to_string())
         };
         let first = read(FILE).names().unwrap();
-        let early = apply(&first, "keyspaces.people.ttl=1h", false).err();
+        let early = apply(&first, "keyspaces.people.ttl=1h", 2).err();
         assert!(early.is_some_and(|it| it.contains("format 3")));
-        let expiring = apply(&first, "keyspaces.people.ttl=1h", true).unwrap();
-        let removed = apply(&expiring, "keyspaces.people.ttl=none", true).err();
+        let expiring = apply(&first, "keyspaces.people.ttl=1h", 3).unwrap();
+        let removed = apply(&expiring, "keyspaces.people.ttl=none", 3).err();
         assert!(removed.is_some_and(|it| it.contains("cannot remove")));
         for allowed in [
             "keyspaces.people.ttl=2h",
             "keyspaces.people=none",
             "keyspaces.carts.v2.ttl=none",
         ] {
-            assert_eq!(apply(&expiring, allowed, true).err(), None, "{allowed}");
+            assert_eq!(apply(&expiring, allowed, 3).err(), None, "{allowed}");
         }
     }
 

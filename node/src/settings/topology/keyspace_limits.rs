@@ -3,6 +3,9 @@
 //! [`KEYSPACES_MAX`] limits the keyspaces that have data. [`KEYSPACE_NUMBERS_MAX`] limits the keyspaces that a cluster creates over its
 //! lifetime, because a purged keyspace keeps its number (`dropped.rs`).
 
+use hansa_consistency::unstable::Capability;
+
+use crate::format::upgrade_needed_for;
 use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
 use crate::settings::{ChangeRefused, Names};
 
@@ -13,11 +16,7 @@ const NUMBERS_BEFORE_FORMAT_4: usize = 256;
 const WARN_BELOW: usize = 512;
 
 /// Rejects a change from `running` to `next` that adds keyspaces beyond a limit.
-pub(super) fn check(
-    running: &Names,
-    next: &Names,
-    writes_format_4: bool,
-) -> Result<(), ChangeRefused> {
+pub(super) fn check(running: &Names, next: &Names, format: u8) -> Result<(), ChangeRefused> {
     let numbers = next.keyspaces().len();
     if numbers <= running.keyspaces().len() {
         return Ok(());
@@ -35,12 +34,10 @@ pub(super) fn check(
              cluster has created {}; nothing was changed. Use an existing keyspace, or restore a backup into a new cluster",
             running.keyspaces().len()
         )
-    } else if numbers > NUMBERS_BEFORE_FORMAT_4 && !writes_format_4 {
-        format!(
-            "creating more than {NUMBERS_BEFORE_FORMAT_4} keyspaces over the lifetime of a cluster requires stored format 4, which \
-             the cluster does not write yet; nothing was changed. Upgrade and start all nodes, remove any `format_max` setting, and \
-             try again"
-        )
+    } else if numbers > NUMBERS_BEFORE_FORMAT_4 && !Capability::ManyKeyspaces.is_in(format) {
+        let feature =
+            format!("more than {NUMBERS_BEFORE_FORMAT_4} keyspaces over a cluster's lifetime");
+        upgrade_needed_for(&feature, Capability::ManyKeyspaces)
     } else {
         return Ok(());
     };

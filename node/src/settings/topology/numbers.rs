@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_consistency::configuration::Moves;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
+use hansa_consistency::unstable::Capability;
 use serde::{Deserialize, Serialize};
 
 use super::dropped::Dropped;
@@ -39,10 +40,8 @@ const WARN_BELOW_WITHOUT_REUSE: usize = 512;
 /// The facts about a running cluster that decide which node and keyspace numbers a change may use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reuse {
-    /// Whether all nodes have agreed on stored format 3.
-    pub(crate) is_supported: bool,
-    /// Whether all nodes have agreed on stored format 4, which allows more than 256 keyspace numbers.
-    pub(crate) writes_format_4: bool,
+    /// The stored format that this node writes.
+    pub(crate) format: u8,
     /// The newest configuration version that every member is known to have.
     pub(crate) known_to_all: u64,
     /// The nodes that the change force-removes.
@@ -126,7 +125,7 @@ impl Numbers {
         reuse: &Reuse,
     ) -> Numbers {
         let is_recorded = |it: &Numbered| it.joined > 0 || it.release != Release::Unrecorded;
-        if !reuse.is_supported && !self.nodes.iter().any(is_recorded) {
+        if !Capability::NodeNumberReuse.is_in(reuse.format) && !self.nodes.iter().any(is_recorded) {
             return self.assigned(next, takes_part, 0, 0);
         }
         for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {

@@ -166,7 +166,7 @@ async fn an_index_requires_stored_format_4() {
     let client = cluster.client(0).await;
     until(
         async || match manage(&client, create("/a")).await.unwrap_err() {
-            status if status.message().contains("require stored format 4") => Ok(()),
+            status if status.message().contains("requires stored format 4") => Ok(()),
             status => Err(status),
         },
     )

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hansa_consistency::unstable::Capability;
 use hansa_node::unstable::endpoint::LocalNode;
 
 use super::request::{
@@ -232,7 +233,7 @@ fn apply_stream(table: &mut Table, given: &StreamSpecification, node: &LocalNode
                 is_enabled: true,
                 closed_ms: None,
                 is_postdated: is_future(created_ms, now_ms),
-                paged_from_ms: node.writes_format_5().then_some(0),
+                paged_from_ms: node.allows(Capability::EndpointRows).then_some(0),
             });
         }
     }

@@ -16,13 +16,12 @@ use futures_util::future::{join_all, try_join_all};
 use hansa_backup::counts::add;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
 use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::register::{Bundle, Expect};
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::topology::{Keyspace, ValueType};
-use hansa_consistency::unstable::{Answer, Command, Reason};
+use hansa_consistency::unstable::{Answer, Capability, Command, Reason};
 use hansa_consistency::value::{Restorer, State};
 use hansa_proto::v1;
 use hansa_proto::v1::UndoOutcome;
@@ -32,6 +31,7 @@ use super::{Merging, SavedRow, scan_first_row};
 use crate::access::Principal;
 use crate::driver::plain;
 use crate::failure::Failure;
+use crate::format::upgrade_needed;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::residency::permits;
 use crate::service::Edge;
@@ -167,11 +167,9 @@ impl Edge {
                            time, because that would reverse erasures";
             return Err(Failure::invalid("keyspace", message));
         }
-        if !self.writes_format(FORMAT_3)? {
-            return Err(Failure::not_served(
-                "restoring to a time requires stored format 3, which the cluster does not write \
-                 yet; upgrade and start all nodes, remove any `format_max` setting, and try again",
-            ));
+        if !self.try_allows(Capability::PointInTimeRestore)? {
+            let message = upgrade_needed(Capability::PointInTimeRestore);
+            return Err(Failure::not_served(message));
         }
         Ok(id)
     }

@@ -4,11 +4,11 @@
 //! An earlier version decodes a catalog that has such an option, but ignores the option and omits it when it changes the catalog. The first
 //! use of `require_json` therefore requires that every node has reported its support, and `require_types` requires stored format 6.
 
-use hansa_consistency::configuration::FORMAT_6;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::unstable::{Capability, Reason};
 
 use super::{Catalog, Definition};
 use crate::failure::Failure;
+use crate::format::upgrade_needed;
 use crate::service::Edge;
 
 impl Definition {
@@ -78,11 +78,9 @@ impl Edge {
         &self,
         definition: &Definition,
     ) -> Result<(), Failure> {
-        if definition.require_types && !self.writes_format(FORMAT_6)? {
-            return Err(Failure::change_refused(
-                "`require_types` requires stored format 6, which the cluster does not write yet; nothing was changed. Upgrade and start \
-                 all nodes, remove any `format_max` setting, and try again",
-            ));
+        if definition.require_types && !self.try_allows(Capability::RequireTypes)? {
+            let message = upgrade_needed(Capability::RequireTypes);
+            return Err(Failure::change_refused(message));
         }
         let applied = self.applied_catalog();
         if !definition.require_json || applied.catalog.definitions().any(|it| it.require_json) {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::Expect;
 use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange, evaluate};
-use hansa_consistency::unstable::{Answer, Command, Reason, Reply, Request};
+use hansa_consistency::unstable::{Answer, Capability, Command, Reason, Reply, Request};
 
 use super::checked_row;
 use crate::failure::Failure;
@@ -126,7 +126,8 @@ impl Edge {
             ));
         };
         if request.keeps_ttl {
-            self.require_keep_ttl_format(request.deadline).await?;
+            self.require_capability(Capability::KeepTtl, request.deadline)
+                .await?;
         }
         let bytes = match &item.change {
             Some(ItemChange::Put(value)) => value.len(),

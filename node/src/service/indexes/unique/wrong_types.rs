@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use hansa_consistency::configuration::FORMAT_6;
 use hansa_consistency::key::Row;
+use hansa_consistency::unstable::Capability;
 use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
 use hansa_consistency::unstable::transaction::{Call, Verdict};
 use tokio::sync::Notify;
@@ -110,7 +110,7 @@ impl Edge {
             }
             let first = || {
                 let id = unknown.iter().find(|it| self.is_checker(it.keyspace))?;
-                let is_upgraded = self.writes_format(FORMAT_6).unwrap_or(false);
+                let is_upgraded = self.allows(Capability::RequireTypes);
                 is_upgraded.then(|| (*id, ScanPosition::default()))
             };
             running = running.filter(|it| unknown.contains(&it.0)).or_else(first);

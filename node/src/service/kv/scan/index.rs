@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::unstable::Capability;
 use hansa_consistency::unstable::index::{Criteria, Index, Selection};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
@@ -55,7 +55,7 @@ impl Edge {
             return Err(Failure::unknown_index(&request.keyspace, &request.index).at("index"));
         };
         // A node that knows an index but not the format has an empty store, and would list no rows.
-        self.writes_format(FORMAT_4)?;
+        self.try_allows(Capability::Indexes)?;
         let selection = selection_of(&index, request)?;
         Ok(QueriedIndex { index, selection })
     }

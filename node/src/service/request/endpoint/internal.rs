@@ -9,13 +9,12 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::key::shard_of;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::unstable::transaction::Observed;
-use hansa_consistency::unstable::{Answer, Command, Reason, Request};
+use hansa_consistency::unstable::{Answer, Capability, Command, Request};
 use hansa_consistency::version::{STAMP_BYTES, Stamp};
 use hansa_proto::v1;
 use tokio::time::Instant;
@@ -77,14 +76,6 @@ fn wrong_answer() -> Failure {
 }
 
 impl LocalNode {
-    pub(super) async fn require_format_5(&self, deadline: Duration) -> Result<(), Failure> {
-        if self.0.writes_format_5() || self.0.await_format(FORMAT_5, deadline).await? {
-            return Ok(());
-        }
-        let message = "this request needs stored format 5 and was not applied; finish the upgrade of the cluster";
-        Err(Failure::rejected(Reason::Invalid, message))
-    }
-
     /// Validates the options of a command on an internal row.
     pub(super) fn core_request(
         &self,
@@ -138,7 +129,9 @@ impl LocalNode {
         };
         let mut request = self.core_request(command, options)?;
         request.ttl = (!ttl.is_zero()).then_some(ttl);
-        self.require_format_5(request.deadline).await?;
+        self.0
+            .require_capability(Capability::EndpointRows, request.deadline)
+            .await?;
         match self.0.execute(request).await?.answer {
             Answer::Written { etag, .. } => Ok(etag),
             _ => Err(wrong_answer()),
@@ -155,7 +148,9 @@ impl LocalNode {
             self.local_keyspace(&request.keyspace)?;
             let within_ms = (u64::from(request.wait_ms) + DEADLINE_DEFAULT_MS).min(DEADLINE_MAX_MS);
             let deadline = self.0.after(Duration::from_millis(within_ms));
-            self.require_format_5(deadline).await?;
+            self.0
+                .require_capability(Capability::EndpointRows, deadline)
+                .await?;
             let request = v1::ChangesRequest {
                 keyspace: request.keyspace,
                 key_prefix: request.key_prefix,

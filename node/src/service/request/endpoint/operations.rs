@@ -14,10 +14,10 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row, ShardId};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::Found;
-use hansa_consistency::unstable::Command;
 use hansa_consistency::unstable::transaction::{
     Call, Observed, TRANSACTION_BYTES_MAX, Target, TransactionNumber, Verdict,
 };
+use hansa_consistency::unstable::{Capability, Command};
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
 use xxhash_rust::xxh3::xxh3_64;
@@ -188,9 +188,9 @@ impl LocalNode {
         self.0.hlc().0
     }
 
-    /// Whether the cluster is known to write stored format 5, in which transactions on the same row commit together.
-    pub fn writes_format_5(&self) -> bool {
-        self.0.writes_format_5()
+    /// Whether the cluster is known to allow the capability.
+    pub fn allows(&self, capability: Capability) -> bool {
+        self.0.allows(capability)
     }
 
     /// Reads a row. The header of an internal row is empty.
@@ -349,7 +349,8 @@ impl LocalNode {
             let (edge, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
             for (address, access) in &rows {
                 if address.is_internal() {
-                    self.require_format_5(edge.after(within)).await?;
+                    edge.require_capability(Capability::EndpointRows, edge.after(within))
+                        .await?;
                 }
                 targets.push(Target {
                     row: self.resolve(address)?,

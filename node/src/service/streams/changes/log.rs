@@ -13,6 +13,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::RegionId;
 use hansa_consistency::request::Found;
+use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 
@@ -99,9 +100,8 @@ impl Edge {
             // The backup needs the present time also from an idle node that has no peers.
             self.driver.resolve_now();
         }
-        // Fetch missing shards from other nodes only if all nodes support storage format 3. A node of an earlier version would ignore the
-        // request for logged changes, and return ordinary changes.
-        let may_gather = self.greeting().is_some_and(|it| it.writes_format_3());
+        // A node of an earlier version would ignore the request for logged changes, and return ordinary changes.
+        let may_gather = self.allows(Capability::GatheredLogs);
         let served = match self.read_here(&reply_options, wanted.clone()).await {
             Err(failure) if may_gather && is_specific_to_node(&failure) => {
                 Box::pin(self.gather(&request, &reply_options, &wanted, failure)).await

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::request::{Found, Level};
 use hansa_consistency::session::{Context, SessionToken};
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::unstable::{Answer, Capability, Command};
 use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::sleep;
@@ -42,7 +42,7 @@ impl Edge {
             let obstacle = held.until(|_, it| it.obstacle()).await;
             sleep(PARKED_AFTER).await;
             let remains = held.until(|_, it| Some(it.obstacle() == Some(obstacle)));
-            let trouble = if !remains.await || !self.cluster_reads_parked_changes() {
+            let trouble = if !remains.await || !self.allows(Capability::ParkedChanges) {
                 String::new()
             } else {
                 let failure = self.park(held).await.err();
@@ -50,12 +50,6 @@ impl Edge {
             };
             held.change(|it| it.parking_trouble = trouble);
         }
-    }
-
-    /// Whether all nodes can read internal rows, and a consumer's stored state that refers to a snapshot. Both need storage format 3.
-    fn cluster_reads_parked_changes(&self) -> bool {
-        let greeting = self.greeting();
-        greeting.is_some_and(|it| it.writes_format_3())
     }
 
     async fn park(&self, held: HeldSlice<'_>) -> Result<(), Failure> {

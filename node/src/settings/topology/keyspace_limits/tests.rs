@@ -29,10 +29,10 @@ fn applied(
     names: &Names,
     wanted: &TopologySpec,
     purge: &[String],
-    writes_format_4: bool,
+    format: u8,
 ) -> Result<Names, String> {
     let reuse = Reuse {
-        writes_format_4,
+        format,
         ..Reuse::default()
     };
     let next = names.applying(wanted, purge, 0, &reuse);
@@ -55,7 +55,7 @@ fn drills(numbers: Range<usize>) -> Vec<String> {
     numbers.map(|it| format!("drill-{it:058}")).collect()
 }
 
-fn create(names: &Names, new: &[String], writes_format_4: bool) -> Result<Names, String> {
+fn create(names: &Names, new: &[String], format: u8) -> Result<Names, String> {
     let mut wanted = names.decided().clone();
     let first = wanted.topology.keyspaces[0].clone();
     for name in new {
@@ -65,14 +65,14 @@ fn create(names: &Names, new: &[String], writes_format_4: bool) -> Result<Names,
             ..first.clone()
         });
     }
-    applied(names, &wanted, &[], writes_format_4)
+    applied(names, &wanted, &[], format)
 }
 
 fn drop_keyspaces(names: &Names, dropped: &[String], purge: &[String]) -> Result<Names, String> {
     let mut wanted = names.decided().clone();
     let keyspaces = &mut wanted.topology.keyspaces;
     keyspaces.retain(|it| !dropped.contains(&it.name));
-    applied(names, &wanted, purge, false)
+    applied(names, &wanted, purge, 3)
 }
 
 /// Creates and purges keyspaces until the cluster has used `numbers` numbers.
@@ -80,7 +80,7 @@ fn after_drills(mut names: Names, numbers: usize) -> Names {
     while names.keyspaces().len() < numbers {
         let used = names.keyspaces().len();
         let batch = drills(used..numbers.min(used + BATCH));
-        names = create(&names, &batch, true).unwrap();
+        names = create(&names, &batch, 4).unwrap();
         names = drop_keyspaces(&names, &batch, &batch).unwrap();
     }
     names
@@ -108,26 +108,26 @@ fn number(names: &Names, name: &str) -> Option<usize> {
 
 #[test]
 fn a_dropped_keyspace_counts_until_it_is_purged() {
-    let full = create(&founded(), &drills(2..KEYSPACES_MAX), true).unwrap();
+    let full = create(&founded(), &drills(2..KEYSPACES_MAX), 4).unwrap();
     let (old, new) = (["old".to_owned()], ["new".to_owned()]);
     let dropped = drop_keyspaces(&full, &old, &[]).unwrap();
-    let said = create(&dropped, &new, true).map(drop).unwrap_err();
+    let said = create(&dropped, &new, 4).map(drop).unwrap_err();
     assert!(said.contains("not purged yet"), "{said}");
     let purged = drop_keyspaces(&dropped, &[], &old).unwrap();
-    let created = create(&purged, &new, true).unwrap();
+    let created = create(&purged, &new, 4).unwrap();
     assert_eq!(number(&created, "new"), Some(KEYSPACES_MAX));
 }
 
 #[test]
 fn the_257th_number_requires_format_4() {
     let names = after_drills(founded(), 255);
-    let names = create(&names, &["last".to_owned()], false).unwrap();
+    let names = create(&names, &["last".to_owned()], 3).unwrap();
     // Version 0.2.0 cannot read placeholders, which are stored as arrays.
     assert!(!names.description().unwrap().contains(",\"distinct\","));
     let new = ["new".to_owned()];
-    let said = create(&names, &new, false).map(drop).unwrap_err();
+    let said = create(&names, &new, 3).map(drop).unwrap_err();
     assert!(said.contains("requires stored format 4"), "{said}");
-    let created = create(&names, &new, true).unwrap();
+    let created = create(&names, &new, 4).unwrap();
     assert_eq!(number(&created, "new"), Some(256));
 }
 
@@ -155,7 +155,7 @@ fn only_the_most_recently_purged_keyspaces_keep_their_names() {
     let is_kept = keyspaces.map(|it| chosen.level(it).is_some());
     assert_eq!(is_kept, [true, true, false]);
 
-    let again = create(&names, &earliest, true).unwrap();
+    let again = create(&names, &earliest, 4).unwrap();
     assert_eq!(number(&again, &earliest[0]), Some(600));
 }
 
@@ -171,10 +171,10 @@ fn the_lifetime_limit_is_announced_and_enforced() {
     assert!(warning.starts_with("only 1 more"), "{warning}");
 
     let last = ["last".to_owned()];
-    let names = create(&names, &last, true).unwrap();
+    let names = create(&names, &last, 4).unwrap();
     assert_eq!(number(&names, "last"), Some(KEYSPACE_NUMBERS_MAX - 1));
     let names = drop_keyspaces(&names, &last, &last).unwrap();
-    let said = create(&names, &last, true).map(drop).unwrap_err();
+    let said = create(&names, &last, 4).map(drop).unwrap_err();
     assert!(said.contains("at most 16384 keyspaces over"), "{said}");
 
     // A peer message has 4 MiB, and must also fit the largest topology.

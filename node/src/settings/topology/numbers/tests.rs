@@ -16,8 +16,7 @@ const FILE: &str = r#"cluster_id = "c"
 
 fn supported() -> Reuse {
     Reuse {
-        is_supported: true,
-        writes_format_4: false,
+        format: 3,
         known_to_all: u64::MAX,
         given_up: BTreeSet::new(),
     }
@@ -108,7 +107,7 @@ fn number_of_a_force_removed_node_is_not_reused() {
 #[test]
 fn joins_are_not_recorded_and_numbers_are_not_reused_before_format_3() {
     let old = Reuse {
-        is_supported: false,
+        format: 2,
         ..supported()
     };
     let names = after_many_joins(&old);

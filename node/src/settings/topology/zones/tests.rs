@@ -31,7 +31,7 @@ fn zoned(zones: &str) -> TopologySpec {
 /// Applies `wanted` to `names`, encodes the result as a configuration, and decodes that configuration again.
 fn applied(names: &Names, wanted: &TopologySpec) -> Names {
     let reuse = Reuse {
-        is_supported: true,
+        format: 3,
         ..Reuse::default()
     };
     let (next, _) = names.applying(wanted, &[], 0, &reuse).unwrap();
