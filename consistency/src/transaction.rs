@@ -202,8 +202,8 @@ pub struct Call {
     pub link: LinkDelay,
     /// Whether the cluster allows `Capability::TransactionGroups`.
     pub allows_groups: bool,
-    /// Whether the cluster writes stored format 6, in which the local reads of a transaction wait for its token as a strong request does.
-    pub has_format_6: bool,
+    /// Whether the cluster allows `Capability::SessionsInOutage`. Local reads then wait for the token as a strong request does.
+    pub allows_session_reads: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
     pub is_restricted: bool,
     /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
@@ -235,7 +235,7 @@ impl Call {
             quorums: Quorums::new(),
             link: LinkDelay::default(),
             allows_groups: false,
-            has_format_6: false,
+            allows_session_reads: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,
             read_bytes_max: TRANSACTION_BYTES_MAX,
@@ -259,7 +259,7 @@ impl Call {
 
     /// The request that reads a row from the nearest replica, in the call's session.
     pub fn local_read(&self, row: &Row) -> Request {
-        let command = match self.has_format_6 && !self.context.is_empty() {
+        let command = match self.allows_session_reads && !self.context.is_empty() {
             true => Command::Intent(row.clone(), IntentStep::Read),
             false => Command::Get(row.clone()),
         };

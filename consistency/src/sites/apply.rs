@@ -21,6 +21,7 @@ use crate::mutants::Mutant;
 use crate::request::{Found, Level};
 use crate::site_rows::SiteWriter;
 use crate::topology::ValueType;
+use crate::unstable::Capability;
 use crate::value::State;
 use crate::version::Stamp;
 
@@ -159,7 +160,9 @@ pub async fn apply_page<H: HubHost>(
         host.merge(states).await.map_err(H::partly_applied)?;
     }
     let pin_claims = read.0.pin_claims();
-    let cluster_ms = host.writes_format_5().then(|| host.hlc().ms());
+    let cluster_ms = host
+        .allows(Capability::RestoreRecords)
+        .then(|| host.hlc().ms());
     let finish = |record: &UploadRecord| {
         let finished = record.unpin_and_finish(&upload, pin_claims, host.wall_ms())?;
         Ok(finished.map(|it| match cluster_ms {

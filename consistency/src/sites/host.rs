@@ -20,6 +20,7 @@ use crate::mutants::Rules;
 use crate::request::Level;
 use crate::site_rows::Unsent;
 use crate::topology::ValueType;
+use crate::unstable::Capability;
 use crate::value::State;
 
 /// A hub node's access to the record of one site, until one deadline.
@@ -88,8 +89,8 @@ pub trait HubHost: RecordHost {
     /// The node's wall clock, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 
-    /// Whether the cluster is known to write stored format 5.
-    fn writes_format_5(&self) -> bool;
+    /// Whether the cluster is known to allow the capability.
+    fn allows(&self, capability: Capability) -> bool;
 }
 
 /// The encoding of a stored record.

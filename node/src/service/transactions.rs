@@ -217,7 +217,7 @@ impl Edge {
         self.await_allows(Capability::Transactions, call.deadline)
             .await?;
         call.describe(names.topology(), self.allows(Capability::TransactionGroups));
-        call.has_format_6 = self.allows(Capability::SessionsInOutage);
+        call.allows_session_reads = self.allows(Capability::SessionsInOutage);
         if self.allows(Capability::ExactDigests) {
             call.digests.reverse();
         }

@@ -138,7 +138,7 @@ impl Cluster {
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
         call.describe(topology, Capability::TransactionGroups.is_in(self.format()));
-        call.has_format_6 = Capability::SessionsInOutage.is_in(self.format());
+        call.allows_session_reads = Capability::SessionsInOutage.is_in(self.format());
         if let Some(replica) = replica {
             call.measure_link(&replica.status(self.now_at(node)));
         }

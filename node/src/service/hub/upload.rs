@@ -201,7 +201,7 @@ impl HubHost for Upload {
         self.edge.driver.now().wall_ms
     }
 
-    fn writes_format_5(&self) -> bool {
-        self.edge.allows(Capability::RestoreRecords)
+    fn allows(&self, capability: Capability) -> bool {
+        self.edge.allows(capability)
     }
 }

@@ -14,6 +14,7 @@ use hansa_consistency::sites::{
     id_after_restore, is_unrestored_for, recorded_chain,
 };
 use hansa_consistency::topology::ValueType;
+use hansa_consistency::unstable::Capability;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 
@@ -550,7 +551,7 @@ impl HubHost for Handler {
         self.world.with(|it| it.now)
     }
 
-    fn writes_format_5(&self) -> bool {
+    fn allows(&self, _: Capability) -> bool {
         true
     }
 }

@@ -139,7 +139,7 @@ impl Transactions {
             world.now_us >= self.settings.format_5_from_us
                 && Capability::TransactionGroups.is_in(world.format_of(host.node)),
         );
-        call.has_format_6 =
+        call.allows_session_reads =
             call.allows_groups && Capability::SessionsInOutage.is_in(world.format_of(host.node));
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
