@@ -37,6 +37,7 @@ use std::time::Duration;
 use hansa_client::admin::{
     CheckReply, HotKey, KeyspaceInfo, RecentLatencies, StatusReply, TopologyReply,
 };
+use hansa_consistency::unstable::Capability;
 
 use self::advice::KeyspaceUsage;
 use self::args::{TuneArgs, TuneCommand, WhatIf};
@@ -80,8 +81,8 @@ struct ClusterMeasurements {
     late: BTreeMap<String, BTreeMap<String, Duration>>,
     /// The default level to assume, from `--what-if level=LEVEL`.
     level: Option<String>,
-    /// Whether any queried node still writes a stored format before 5.
-    is_before_format_5: bool,
+    /// Whether any queried node writes a stored format whose tokens do not name nodes.
+    has_old_tokens: bool,
 }
 
 /// Queries all endpoints concurrently.
@@ -191,7 +192,8 @@ pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Resul
 impl ClusterMeasurements {
     fn add(&mut self, status: &StatusReply, topology: TopologyReply, samples: &Samples) {
         self.now.matrix.add(status);
-        self.is_before_format_5 |= samples.count("hansa_format_written", &[]) < 5.0;
+        let format = samples.count("hansa_format_written", &[]) as u64;
+        self.has_old_tokens |= !Capability::NodesInTokens.is_in(format);
         let known = self.regions.remove(&status.region).unwrap_or_default();
         let region = status.region.clone();
         self.regions.insert(region.clone(), known.and(samples));

@@ -17,12 +17,12 @@ fn is_stalled(shard: &ShardState<'_>, regions: &CountsByRegion<'_>) -> bool {
 
 /// Before stored format 5, a token does not name nodes. A session that has seen a region's newer writes then waits for a stalled shard,
 /// even if the shard has no write that the session needs.
-pub(super) fn session_waits_before_format_5(
+pub(super) fn session_waits_with_old_tokens(
     shard: &ShardState<'_>,
     regions: &CountsByRegion<'_>,
-    is_before_format_5: bool,
+    has_old_tokens: bool,
 ) -> Option<Outcome> {
-    unless(!(is_before_format_5 && is_stalled(shard, regions)))
+    unless(!(has_old_tokens && is_stalled(shard, regions)))
 }
 
 /// A stream without `order_by_key` delivers no further changes from a region that has a stalled shard.
