@@ -23,6 +23,7 @@
 //! | [`wings`] | The replica's subsystems have no dependency cycles. |
 //! | [`service`] | No layer of the node's service uses a higher layer. |
 //! | [`row_writes`] | The replica writes rows only together with their index entries. |
+//! | [`formats`] | Features name a capability instead of the number of a stored format. |
 //! | [`limits`] | The simulator can lower each limit of the core, or a table gives the reason. |
 //! | [`purity`] | The core is deterministic, and mutants (deliberate bugs) stay out of the product. |
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
@@ -42,6 +43,7 @@ mod crates;
 mod docs;
 mod extensible;
 mod features;
+mod formats;
 mod legacy;
 mod limits;
 mod long_tests;
@@ -108,6 +110,7 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(wings::check(sources));
     violations.extend(service::check(sources));
     violations.extend(row_writes::check(sources));
+    violations.extend(formats::check(sources));
     violations.extend(limits::check(tree, sources));
     violations.extend(modules::check(sources, arrows::LAYERS));
     violations.extend(purity::check_files(tree, sources));

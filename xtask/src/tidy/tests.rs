@@ -104,6 +104,22 @@ fn only_the_index_module_and_tests_write_rows_directly() {
 }
 
 #[test]
+fn features_do_not_use_the_numbers_of_stored_formats() {
+    let numbered =
+        "use hansa_consistency::configuration::FORMAT_5;\nfn f() -> bool { format >= 5 }\n";
+    let harmless = "fn f() -> bool { Capability::Zones.is_in(format) && tries < FORMAT_ATTEMPTS }\n\
+                    #[cfg(test)]\nmod tests { const OLD: u8 = FORMAT_4; }\n";
+    let mut violations = found(&[
+        ("node/src/greeting.rs", numbered),
+        ("node/src/peers.rs", numbered),
+        ("node/src/wire.rs", harmless),
+    ]);
+    violations.retain(|it| it.ends_with("format-numbers"));
+    let expected = [1, 2].map(|line| format!("node/src/peers.rs:{line}: format-numbers"));
+    assert_eq!(violations, expected);
+}
+
+#[test]
 fn a_limit_of_the_core_is_only_a_default_unless_it_has_a_reason() {
     let limits = "const ROWS: usize = 9;\nconst TRIES_MAX: u8 = 3;\nconst PAUSE_MS_MAX: u64 = 5;\n";
     let code = "use crate::limits::ROWS;\n\
