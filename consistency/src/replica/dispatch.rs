@@ -399,6 +399,7 @@ impl Replica {
                     }
                 }
                 InternalEvent::HeartbeatDue(node) => self.send_heartbeat(turn, node),
+                InternalEvent::CopyApplied => self.hasten_streams(turn),
             }
         }
     }

@@ -31,4 +31,6 @@ pub(crate) enum InternalEvent {
     Configured,
     /// A heartbeat must be sent to a peer now.
     HeartbeatDue(NodeId),
+    /// A row has got a version from a copy, before this node has received the entry of the version's writer.
+    CopyApplied,
 }

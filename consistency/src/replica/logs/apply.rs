@@ -20,6 +20,7 @@ use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::indexes::is_unchecked;
+use crate::replica::internal_events::InternalEvent;
 use crate::replica::logs::append::last_of;
 use crate::replica::step::Turn;
 
@@ -244,10 +245,10 @@ impl Replica {
         let change = &*self.with_own_ballot(change);
         let indexed = self.indexes.value_of(&change.row, before.as_ref());
         let (record, changed) = Record::apply_from(before, writer, entry, change, self.rules);
-        if changed {
-            self.hasten_streams(turn, entry);
-        } else {
+        if !changed {
             self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
+        } else if entry.is_late_copy() {
+            turn.emit(InternalEvent::CopyApplied);
         }
         // A weak write can arrive after a strong operation has brought its value. A chosen value is often logged again.
         let is_new = changed || change.chosen == Ballot::ZERO;

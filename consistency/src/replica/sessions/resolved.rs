@@ -16,7 +16,6 @@ use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::HEARTBEAT_BUSY_FOR_MS;
 use crate::mutants::{Mutant, Rules};
-use crate::record::Entry;
 use crate::session::Context;
 use crate::topology::Topology;
 use crate::unstable::{self, Reason, Refusal};
@@ -388,10 +387,10 @@ impl Replica {
         self.schedule_heartbeats(turn);
     }
 
-    /// Requests heartbeats from all peers if a stream on this node may have to pause before an entry (`changes/copies.rs`).
-    pub(crate) fn hasten_streams(&mut self, turn: &Turn<'_>, entry: &Entry) {
+    /// Requests heartbeats from all peers if a stream on this node may have to pause before a copy (`changes/copies.rs`).
+    pub(crate) fn hasten_streams(&mut self, turn: &Turn<'_>) {
         let now = turn.now.monotonic;
-        if self.sessions.listens && entry.is_late_copy() && self.sessions.awaits_all_until <= now {
+        if self.sessions.listens && self.sessions.awaits_all_until <= now {
             self.sessions.awaits_all_until = now + Duration::from_millis(HEARTBEAT_BUSY_FOR_MS);
             self.peers.values_mut().for_each(|it| it.heartbeat_at = now);
             self.schedule_heartbeats(turn);
