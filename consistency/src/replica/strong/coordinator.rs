@@ -36,7 +36,6 @@ use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
-use crate::replica::sessions::time::Time;
 use crate::replica::step::Turn;
 use crate::replica::strong::StrongState;
 use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
@@ -207,7 +206,7 @@ impl Replica {
     /// Removes cancelled and expired requests from a batch that has not been proposed yet.
     pub(crate) fn prune_group(&mut self, row: &Row) {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
-        let time = &self.time;
+        let lifetime = |ttl| self.time.lifetime(ttl);
         if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
             group.jobs.retain(|id| jobs.contains_key(id));
             let operation = |id: &JobId| {
@@ -215,7 +214,7 @@ impl Replica {
                 Some(Operation {
                     priority: job.priority,
                     claim_extension_ms: job.claim_extension_ms,
-                    ..operation_of(topology, time, &job.request, resets)?
+                    ..operation_of(topology, &job.request, resets, lifetime)?
                 })
             };
             group.operations = group.jobs.iter().filter_map(operation).collect();
@@ -779,20 +778,19 @@ fn payload(command: &Command) -> usize {
 }
 
 /// The strong operation of a request. If `resets` is set, a delete of a counter records the totals that it observed, which cancels them
-/// (`value/counter.rs`). Otherwise, the delete subtracts the counter's current value.
+/// (`value/counter.rs`). Otherwise, the delete subtracts the counter's current value. `lifetime` converts a time to live to cluster time.
 pub(super) fn operation_of(
     topology: &Topology,
-    time: &Time,
     request: &Request,
     resets: bool,
+    lifetime: impl Fn(Duration) -> Duration,
 ) -> Option<Operation> {
     let action = match &request.command {
         Command::Get(_) | Command::Intent(_, IntentStep::Read) => Action::Read,
         Command::Intent(_, IntentStep::Prepare(prepare)) => {
             let mut prepare = prepare.clone();
             for version in prepare.versions.iter_mut().filter(|it| it.ttl_ms > 0) {
-                let lifetime = time.lifetime(Duration::from_millis(version.ttl_ms));
-                version.ttl_ms = lifetime.as_millis() as u64;
+                version.ttl_ms = lifetime(Duration::from_millis(version.ttl_ms)).as_millis() as u64;
             }
             Action::Intent(IntentStep::Prepare(prepare))
         }
@@ -821,7 +819,7 @@ pub(super) fn operation_of(
     Some(Operation {
         request: request.request_id,
         deps: request.context.clone(),
-        ttl: ttl_of(topology, request).map(|it| time.lifetime(it)),
+        ttl: ttl_of(topology, request).map(lifetime),
         keeps_ttl: request.keeps_ttl,
         ..Operation::new(action)
     })

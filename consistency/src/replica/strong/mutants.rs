@@ -83,7 +83,8 @@ impl Replica {
         }
         let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
         let request = &self.jobs.get(&id)?.request;
-        let operation = operation_of(&self.topology, &self.time, request, self.resets_counters())?;
+        let lifetime = |ttl| self.time.lifetime(ttl);
+        let operation = operation_of(&self.topology, request, self.resets_counters(), lifetime)?;
         let batch = Batch {
             proposer: place.ballot.origin,
             group: place.ballot.n,
