@@ -250,7 +250,7 @@ pub(in crate::sim) fn report(
         transactions.counts.merge(&world.barriers.counts);
         transactions.counts.add(Count::CreationRun);
     }
-    transactions.check_options(ledger);
+    transactions.check_options(ledger, world.longest_jump());
     let mut history = History::default();
     for (number, request) in transactions.requests.into_iter().enumerate() {
         if request.outcome == Outcome::Fail && ledger.is_committed(number) {

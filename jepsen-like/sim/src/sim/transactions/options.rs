@@ -115,7 +115,7 @@ impl Transactions {
     }
 
     /// Checks T13, and counts the options of the members of groups.
-    pub(super) fn check_options(&mut self, ledger: &Ledger) {
+    pub(super) fn check_options(&mut self, ledger: &Ledger, longest_jump: Duration) {
         if self.regional.is_some() || self.creation.is_some() {
             return;
         }
@@ -123,7 +123,7 @@ impl Transactions {
             let mut items = self.requests[number].operation.items.iter();
             if let Some(item) = items.find(|it| it.row == *row)
                 && !item.keeps_ttl
-                && item.ttl != lifetime
+                && !(item.ttl..=item.ttl.map(|it| it + longest_jump)).contains(&lifetime)
             {
                 self.violations.push(format!(
                     "T13: request {number} has {item:?}, but its value lives for {lifetime:?}"

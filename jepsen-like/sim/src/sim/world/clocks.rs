@@ -22,6 +22,7 @@
 //! from H3, H4 and H6 until the cluster reaches that time.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::{
@@ -56,6 +57,8 @@ pub(super) struct ClockMonitor {
     nodes: BTreeMap<NodeId, NodeRecord>,
     /// The largest lead of any wall clock so far.
     fastest_ms: i64,
+    /// The smallest lead of any wall clock so far.
+    slowest_ms: i64,
     /// The largest lead of a majority of the wall clocks so far.
     majority_max_ms: i64,
     /// The largest lead of a majority that nodes may still assume from their peers' reports.
@@ -162,10 +165,17 @@ impl World {
         let majority_ms = of_majority(&self.topology, |id| {
             let ahead_ms = nodes.get_mut(id).map_or(0, |it| it.look_at_clock(now_us));
             clocks.fastest_ms = clocks.fastest_ms.max(ahead_ms);
+            clocks.slowest_ms = clocks.slowest_ms.min(ahead_ms);
             ahead_ms
         });
         clocks.majority_lately_ms = majority_ms;
         clocks.majority_max_ms = clocks.majority_max_ms.max(majority_ms);
+    }
+
+    /// An upper bound of the jumps that nodes have seen so far. It is zero if the wall clocks have always been too close for a jump.
+    pub(in crate::sim) fn longest_jump(&self) -> Duration {
+        let spread_ms = (self.clocks.fastest_ms - self.clocks.slowest_ms + MARGIN_MS) as u64;
+        Duration::from_millis(spread_ms * u64::from(spread_ms > CLOCK_JUMP_MS))
     }
 
     /// Returns the ceiling of a node, in milliseconds since 1970.
