@@ -200,7 +200,7 @@ async fn a_dead_node_blocks_scans_with_a_token_in_stored_format_4() {
 
     // The token covers the whole region. The dead node may have acknowledged older writes, and no other replica can rule that out.
     until(async || match scan(&reader, token.clone(), 300).await {
-        Err(status) if status.message().contains("without the session token") => Ok(()),
+        Err(status) if status.message().contains("start a new session") => Ok(()),
         other => Err(other),
     })
     .await;
