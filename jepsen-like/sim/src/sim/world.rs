@@ -179,12 +179,6 @@ fn fingerprint(value: &impl std::fmt::Debug) -> u64 {
     struct Sink(xxhash_rust::xxh3::Xxh3);
     impl std::fmt::Write for Sink {
         fn write_str(&mut self, text: &str) -> std::fmt::Result {
-            // Hash these causes as their released reasons, so that traces are comparable with those of builds that lack the variants.
-            let text = match text {
-                "IssuedAhead" => "Invalid",
-                "OutdatedPlan" => "NotHere",
-                other => other,
-            };
             self.0.update(text.as_bytes());
             Ok(())
         }
