@@ -220,6 +220,9 @@ impl Replica {
         if !self.admit_version(turn, &envelope) || self.reject_outdated_proposal(turn, &envelope) {
             return;
         }
+        if let Some(peer) = self.peers.get_mut(&from) {
+            peer.heard_until = peer.heard_until.max(hlc);
+        }
         self.note_passed_barriers(&envelope);
         self.note_peer_marks(&envelope);
         if let Message::Forward { request, .. } = &mut envelope.message {

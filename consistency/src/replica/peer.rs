@@ -182,6 +182,8 @@ pub(crate) struct Peer {
     pub(crate) stage_done: u64,
     /// The times up to which the peer has applied all writes.
     pub(crate) applied: PeerProgress,
+    /// The latest timestamp in the peer's messages.
+    pub(crate) heard_until: Hlc,
     /// The configuration version in the peer's newest heartbeat.
     pub(crate) configuration: Option<u64>,
     /// The time of the peer's first heartbeat behind all barriers (`barriers.rs`).
@@ -271,6 +273,7 @@ impl Peer {
             settled: Vec::new(),
             stage_done: 0,
             applied: PeerProgress::default(),
+            heard_until: Hlc::ZERO,
             configuration: None,
             passed_barriers_at: None,
             store: 0,

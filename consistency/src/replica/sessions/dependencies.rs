@@ -4,7 +4,8 @@
 //! for their token. If such a token covers a write that only lost nodes have, storing it would block all readers until those nodes return.
 //!
 //! A request that does not wait therefore *withholds* the part of its token that an unreachable node may not have replicated. It is
-//! served as if its session had not seen that part, and only the reply to its own client gets the part back.
+//! served as if its session had not seen that part, and only the reply to its own client gets the part back. An eventual or regional
+//! write promises no order to other sessions, so it does not wait for a failure to be noticed either.
 //! `docs/internals/decisions/0063-writes-withhold-lost-dependencies.md` gives the reasons.
 
 use std::time::Duration;
@@ -13,6 +14,7 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, ShardId};
 use crate::limits::TOKEN_NODE_KEPT_MS;
 use crate::replica::Replica;
+use crate::replica::peer::Peer;
 use crate::replica::pending::{Job, JobId};
 use crate::replica::replies::context_of;
 use crate::request::Level;
@@ -53,9 +55,7 @@ impl Replica {
             .jobs
             .get(&id)
             .filter(|it| self.may_withhold(&it.request));
-        let kept = job.and_then(|it| {
-            self.without_lost_writes(now, it.request.command.shard(), &it.request.context)
-        });
+        let kept = job.and_then(|it| self.without_lost_writes(now, &it.request));
         if let (Some(kept), Some(job)) = (kept, self.jobs.get_mut(&id)) {
             let token = std::mem::replace(&mut job.request.context, kept);
             job.whole_token = Some(Box::new(token));
@@ -73,13 +73,15 @@ impl Replica {
         skips_token && is_shared
     }
 
-    /// Limits the times of the unreachable nodes in a token. Returns `None` if that changes nothing.
-    fn without_lost_writes(
-        &self,
-        now: Duration,
-        shard: ShardId,
-        token: &Context,
-    ) -> Option<Context> {
+    /// Limits the times of the nodes that may be lost in a request's token. Returns `None` if that changes nothing.
+    fn without_lost_writes(&self, now: Duration, request: &Request) -> Option<Context> {
+        let (shard, token) = (request.command.shard(), &request.context);
+        let promises_order = waits_as_strong(request) && !self.is_regional(shard);
+        let may_be_lost = |node: NodeId, peer: &Peer| {
+            let is_unheard = || token.of_node(peer.region, node) > peer.heard_until;
+            !peer.reachable(now)
+                || (!promises_order && peer.region != self.me.region && is_unheard())
+        };
         let mut limits = Context::new();
         for (region, newest) in token.iter() {
             let nodes = self
@@ -87,7 +89,10 @@ impl Replica {
                 .regions
                 .get(&region)
                 .map_or(&[][..], Vec::as_slice);
-            let limit = |node: &NodeId| Some((*node, self.replicated_by_lost(now, shard, *node)?));
+            let limit = |node: &NodeId| {
+                let peer = self.peers.get(node).filter(|it| may_be_lost(*node, it))?;
+                Some((*node, self.replicated_by_lost(shard, *node, peer)))
+            };
             let lost: Vec<(NodeId, Hlc)> = nodes.iter().filter_map(limit).collect();
             let times = lost
                 .iter()
@@ -107,13 +112,12 @@ impl Replica {
         })
     }
 
-    /// For an unreachable node, the time up to which all other nodes have almost certainly received its closed timestamp. This node's own
+    /// For a lost node, the time up to which all other nodes have almost certainly received its closed timestamp. This node's own
     /// knowledge is not enough, because it may have received a later heartbeat than the others.
-    fn replicated_by_lost(&self, now: Duration, shard: ShardId, node: NodeId) -> Option<Hlc> {
-        let peer = self.peers.get(&node).filter(|it| !it.reachable(now))?;
+    fn replicated_by_lost(&self, shard: ShardId, node: NodeId, peer: &Peer) -> Hlc {
         let closed = self
             .closed_timestamp(shard, node)
             .max(peer.known_everywhere());
-        Some(Hlc::from_ms(closed.ms().saturating_sub(TOKEN_NODE_KEPT_MS)))
+        Hlc::from_ms(closed.ms().saturating_sub(TOKEN_NODE_KEPT_MS))
     }
 }

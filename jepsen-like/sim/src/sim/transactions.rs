@@ -17,7 +17,7 @@
 //! | T9 | The members' writes to a row have increasing strong versions in member order, and first reach a log in that order. | `ledger.rs`, `ledger/attempt.rs` |
 //! | T10 | A write with `keeps_ttl` has the expiry of the live value that it replaces. | `ledger/attempt.rs` |
 //! | T11 | Ten seconds after the only region of a keyspace has died, no transaction on that keyspace locks a row of another keyspace. | `lost_region.rs` |
-//! | T12 | The dependencies of a published write cover the token of its call, except in regions with an unreachable node. | `ledger.rs` |
+//! | T12 | The dependencies of a published write cover the token of its call, except in regions with an unreachable node, and in regional keyspaces. | `ledger.rs` |
 //! | T13 | A write without `keeps_ttl` has the time to live of its own item, extended only by a pending jump of the clocks. | `options.rs` |
 //! | T14 | The values in a reply meet all conditions if the transaction has committed. Otherwise they violate the failed conditions. | `options.rs` |
 //!

@@ -37,7 +37,7 @@ pub(crate) enum AdminCommand {
         name = "evict-region",
         after_help = "\
 While a region is unreachable, the other regions keep all tombstones for it. After the eviction, they garbage-collect \
-tombstones without waiting for that region. The command is rejected if any node of the region responds.
+tombstones without waiting for that region, and sessions continue without the writes that only it has. The command is rejected if any node of the region responds.
 
 When the region returns, its nodes rebuild their data from the other regions and then merge in the writes that they \
 accepted while disconnected. They reject writes until this has finished.

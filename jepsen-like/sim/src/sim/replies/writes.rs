@@ -1,7 +1,7 @@
 //! The property `logged_writes`: the log entry of an acknowledged write has what its request asked for.
 //!
 //! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else. A request that does not wait for
-//!   its token may withhold the regions in which a node was unreachable.
+//!   its token may withhold the regions in which a node was unreachable. An eventual or regional write may withhold any region.
 //! - W2: a register's value expires after the request's time to live, or else after the keyspace's. A pending jump of the clocks can
 //!   extend that time by more than a minute.
 //! - W3: with `keeps_ttl`, a `strong` write has the expiry of a value that it can have replaced.
@@ -55,21 +55,20 @@ impl Comparison<'_> {
     pub(super) fn shared_part(&self, token: &Context) -> Context {
         let (request, since_us) = (self.request, self.first_arrived_us());
         let id = request.command.shard().keyspace;
-        let has_no_weak_writes = |it: &Topology| {
-            it.is_regional(id)
-                || it
-                    .keyspace(id)
-                    .is_some_and(|it| it.mixing == Mixing::StrongOnly)
-        };
         let is_strong =
             request.level == Level::Strong || matches!(request.command, Command::Intent(..));
-        let skips_token = match is_strong {
-            true => self.facts.topologies(since_us).any(has_no_weak_writes),
+        let is_strong_only = |it: &Topology| {
+            it.keyspace(id)
+                .is_some_and(|it| it.mixing == Mixing::StrongOnly)
+        };
+        let promises_no_order = match is_strong {
+            true => self.facts.topologies(since_us).any(|it| it.is_regional(id)),
             false => request.level == Level::Eventual,
         };
         let unreachable: Vec<_> = self.facts.unreachable_since(since_us).collect();
-        match skips_token && !unreachable.is_empty() {
-            true => token.in_regions(|it| !unreachable.contains(&it)),
+        let skips_token = is_strong && self.facts.topologies(since_us).any(is_strong_only);
+        match promises_no_order || (skips_token && !unreachable.is_empty()) {
+            true => token.in_regions(|it| !promises_no_order && !unreachable.contains(&it)),
             false => token.clone(),
         }
     }

@@ -20,7 +20,7 @@ use hansa_consistency::register::StrongValue;
 use hansa_consistency::session::Context;
 use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
-use hansa_consistency::version::{Ballot, STAMP_BYTES};
+use hansa_consistency::version::{Ballot, STAMP_BYTES, Stamp};
 
 pub(super) use self::attempt::Member;
 use self::attempt::{Attempt, Execution, PreparedRow};
@@ -164,10 +164,12 @@ impl Ledger {
         let attempt = writer.and_then(|it| self.attempts.get(&it.0));
         let member = attempt.and_then(|it| it.members.iter().find(|it| it.id == tag.id));
         let earlier = attempt.map_or(0, |it| it.earlier_attempts);
-        let was_reachable =
-            |it: RegionId| self.unreachable.get(&it).is_none_or(|it| *it <= earlier);
+        let is_regional = Stamp::of_chosen(etag).is_some_and(|it| it.is_regional());
+        let is_kept = |it: RegionId| {
+            !is_regional && self.unreachable.get(&it).is_none_or(|it| *it <= earlier)
+        };
         let is_stored = |token: &Context| {
-            deps.covers(&token.in_regions(was_reachable)) && deps.newest() >= token.newest()
+            deps.covers(&token.in_regions(is_kept)) && deps.newest() >= token.newest()
         };
         if let Some(member) = member.filter(|it| !row.is_internal() && !is_stored(&it.token)) {
             self.violations.push(format!(
