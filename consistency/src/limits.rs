@@ -476,6 +476,10 @@ pub const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
 /// The time without a message after which a peer counts as unreachable, in milliseconds.
 pub const PEER_SILENT_MS: u64 = 3500;
 
+/// Milliseconds for which a change stream waits for the earlier writes of a silent region. If only one link has failed, the writes arrive
+/// through a third region after [`PEER_SILENT_MS`].
+pub(crate) const REGION_AWAY_MS: u64 = 2 * PEER_SILENT_MS;
+
 /// The minimum time for which a session request waits locally before it is forwarded, in milliseconds. It applies if
 /// waiting is predicted to be faster than forwarding. The request waits for twice the predicted time if that is longer.
 pub const SESSION_WAIT_MIN_MS: u64 = 100;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
-use crate::limits::HEARTBEAT_BUSY_FOR_MS;
+use crate::limits::{HEARTBEAT_BUSY_FOR_MS, REGION_AWAY_MS};
 use crate::mutants::{Mutant, Rules};
 use crate::session::Context;
 use crate::topology::Topology;
@@ -285,7 +285,7 @@ impl Replica {
         };
         let is_active = |(region, time): &(&RegionId, &Hlc)| {
             let mut nodes = self.topology.regions.get(region).into_iter().flatten();
-            !self.is_report_late(**time) || nodes.all(votes)
+            self.clock.last().ms() <= time.ms() + REGION_AWAY_MS || nodes.all(votes)
         };
         let mut resolved = Resolved {
             keyspace,

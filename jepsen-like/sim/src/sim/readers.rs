@@ -28,7 +28,7 @@
 //! - R15: the replay of a backup equals the database, also when tombstones are collected.
 //! - R16: in a backup, a strong write counts no later than its acknowledgment, and no change counts before it was sent.
 //! - R17: the eventual and session writes of one node to one register arrive in order, unless `again` is set, the node's region was
-//!   three seconds behind, a node has lost data or was evicted, or the topology has changed.
+//!   seven seconds behind, a node has lost data or was evicted, or the topology has changed.
 //!
 //! | File | Contents |
 //! | --- | --- |

@@ -11,7 +11,7 @@ use hansa_consistency::version::Stamp;
 use super::{Surroundings, clock_of, stamp, writer_of};
 
 /// A stream need not wait for a region that is this far behind.
-const AWAY_MS: u64 = 3000;
+const AWAY_MS: u64 = 7000;
 
 /// For each register and writer, the newest write that a reader got while its stream had to wait for the writer's region.
 #[derive(Clone, Debug, Default)]
