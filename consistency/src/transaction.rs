@@ -89,6 +89,7 @@ pub use link::LinkDelay;
 pub(crate) use priorities::{KeptPriorities, KeptPriority};
 pub use process::{ManualMember, ManualQueue, Next, Process};
 pub use queue::{Group, Queue, Queued, Ticket};
+pub(crate) use record::is_record;
 
 /// The node on which a coordinator or a recovery runs.
 pub trait Host: Sync {

@@ -15,7 +15,7 @@ use crate::unstable::{Reason, Refusal};
 const NAME_PREFIX: &[u8] = b"\0transaction";
 
 /// Whether a row is a record.
-pub(super) fn is_record(row: &Row) -> bool {
+pub(crate) fn is_record(row: &Row) -> bool {
     row.is_internal_with_prefix(NAME_PREFIX)
 }
 

@@ -224,7 +224,7 @@ impl Time {
         at(now.monotonic, self.time)
     }
 
-    /// Adopts calendar time with the next call of `step`, if a majority of wall clocks shows about the time that an operator has confirmed.
+    /// Schedules the adoption of calendar time, if a majority of wall clocks shows about the time that an operator has confirmed.
     /// The adoption waits for the durations that hold the jump.
     pub(crate) fn confirm(&mut self, calendar_ms: u64, now: Now) {
         let now = self.step(now).monotonic;
@@ -234,7 +234,7 @@ impl Time {
         {
             let present_ms = self.cluster_ms(now);
             match &mut self.jump {
-                Some(jump) => jump.due_ms = jump.due_ms.min(present_ms),
+                Some(jump) => jump.due_ms = jump.due_ms.min(present_ms + jump::NOTICE_MS),
                 None => self.agree(shown.least, now),
             }
         }

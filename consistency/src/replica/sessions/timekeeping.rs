@@ -10,6 +10,7 @@ use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_WAITED_MS};
 use crate::port::Family;
 use crate::register::intent::IntentStep;
 use crate::request::Level;
+use crate::transaction::is_record;
 use crate::unstable::{Capability, Command, Envelope, Event, Message, Request, TimeStatus};
 
 use super::time::{self, HeartbeatTime};
@@ -127,10 +128,12 @@ impl Replica {
         ttl_of(&self.topology, request).map(|it| self.time.lifetime(it))
     }
 
-    /// Keeps a pending jump from ending the values that a job is about to write.
+    /// Keeps a pending jump from ending the values that a job is about to write. The record of a transaction may expire early,
+    /// because a retry is then rejected as too old.
     pub(crate) fn start_lifetimes(&mut self, id: JobId) {
         let request = self.jobs.get(&id).map(|it| &it.request);
-        let Some(request) = request.filter(|it| !it.command.is_read()) else {
+        let holds = |it: &Command| !it.is_read() && !it.row().is_some_and(is_record);
+        let Some(request) = request.filter(|it| holds(&it.command)) else {
             return;
         };
         let versions = match &request.command {

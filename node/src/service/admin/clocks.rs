@@ -71,9 +71,15 @@ pub(super) fn time_trouble(time: &TimeStatus, is_alone: bool) -> String {
         Some(wait) => format!("in {}", readable_duration(wait)),
         None => "if the jump lasts".to_owned(),
     };
+    let if_right = match time.is_jump_held {
+        true => {
+            "wait, because the adoption now depends only on TTLs that have started since the jump"
+        }
+        false => "run `hansa admin confirm-time`",
+    };
     format!(
         "{clocks} jumped ahead by {difference}; the cluster ignores the jump, but will adopt the new time {adoption}, which cannot be \
-         undone; if the new time is wrong, set the clocks back before then; if it is right, run `hansa admin confirm-time` (see \
+         undone; if the new time is wrong, set the clocks back before then; if it is right, {if_right} (see \
          docs/operate/runbooks.md#hansaclocksjumped)"
     )
 }

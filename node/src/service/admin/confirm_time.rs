@@ -16,8 +16,8 @@ use crate::health::readable_difference;
 use crate::limits::STATUS_INTERVAL;
 use crate::service::Edge;
 
-/// How long a confirmation waits for the node's status to show the new time. The core needs no reply from a peer to adopt it.
-const ADOPTED_WITHIN: Duration = Duration::from_secs(2);
+/// How long a confirmation waits for the node's status to show the new time. The core first gives its peers 2.5 seconds' notice.
+const ADOPTED_WITHIN: Duration = Duration::from_secs(4);
 
 impl Edge {
     /// Confirms calendar time, and records the request in the audit log.

@@ -140,7 +140,7 @@ pub(crate) async fn run(output: Output, args: &ConfirmTimeArgs) -> Result<Code, 
         ),
     };
     let text = format!("{}{outcome}\n", times.lines());
-    let printed = output.either(&times.json(true), &text);
+    let printed = output.either(&times.json(!advanced.is_zero()), &text);
     code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
 }
 

@@ -12,11 +12,14 @@
 use std::time::Duration;
 
 use super::{JUMP, Offset, Time, at, offset};
-use crate::limits::CLOCK_JUMP_ADOPTED_MS;
+use crate::limits::{CLOCK_JUMP_ADOPTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_IDLE_MS};
 use crate::unstable::JumpSchedule;
 
 /// The end of a hold is rounded up to this many milliseconds, so that it rarely has to be stored.
 const HOLD_PRECISION_MS: u64 = 1000;
+
+/// The time between a confirmation and the adoption, in which the peers learn of the confirmation and report their holds.
+pub(super) const NOTICE_MS: u64 = HEARTBEAT_IDLE_MS + CLOCKS_HEARD_MS;
 
 /// A calendar time far ahead of cluster time.
 #[derive(Clone, Copy, Debug)]

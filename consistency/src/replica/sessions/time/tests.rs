@@ -97,9 +97,9 @@ fn a_confirmation_waits_for_a_duration_that_another_node_has_started() {
     model.set_clocks(model.all(), DAY);
     model.run(3);
     assert_eq!(model.start_duration(0, 300_000), 300_000);
+    model.confirm(1, DAY);
     model.run(2);
     model.stop(0);
-    model.confirm(1, DAY);
     model.run(290);
     assert_times(&model, 0, DAY);
     // Further durations cannot postpone the adoption.
