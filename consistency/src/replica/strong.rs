@@ -7,7 +7,7 @@
 //! # Terms
 //!
 //! * A *job* is a request in progress on this node.
-//! * A *group* is a batch: up to 32 operations on one row, with a number that stays the same in all attempts.
+//! * A *batch* is up to 32 operations on one row, with a number that stays the same in all attempts.
 //! * A *round* is one exchange of requests and responses. Responses repeat its number, so late ones can be ignored.
 //! * A *kept* ballot is the code's name for a reserved ballot, which lets a coordinator skip the prepare phase of its next write.
 //! * The *owner* of a contended row is the coordinator to which other coordinators forward their batches. Ownership is
@@ -61,7 +61,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `group.rs`: the coordinator's state for one row.
+//! 1. `open_batch.rs`: the coordinator's state for one row.
 //! 2. `coordinator.rs`: the queue, path selection, the two phases and backoff.
 //! 3. `acceptor.rs`: message dispatch, stored votes and shard epochs.
 //! 4. `answer.rs`: the log entry, receipt and reply for a chosen value.
@@ -88,13 +88,13 @@ pub(super) mod coordinator;
 mod deferred;
 pub(super) mod delegation;
 pub(super) mod dependencies;
-pub(super) mod group;
 mod intents;
 pub(super) mod kept;
 mod late_batches;
 mod links;
 #[cfg(feature = "mutants")]
 mod mutants;
+pub(super) mod open_batch;
 mod publish;
 mod ranges;
 pub(super) mod reach;
@@ -116,7 +116,7 @@ use super::pending::JobId;
 /// The strong operations in progress on this node, and the caches that speed up later ones.
 #[derive(Debug, Default)]
 pub(super) struct StrongState {
-    coordinators: BTreeMap<Row, group::Coordinator>,
+    coordinators: BTreeMap<Row, open_batch::Coordinator>,
     /// The owners of contended rows.
     owners: combining::Owners,
     late_batches: late_batches::LateBatches,

@@ -54,14 +54,18 @@ impl Replica {
                 }
             }
             // Only a fully confirmed node takes part in delegation and combining, whose votes reach further nodes.
-            Message::Delegate(group) => {
-                if self.votes() && self.may_vote(turn, group.ballot.origin.node, &group.vote) {
-                    self.on_delegate(turn, from, group);
+            Message::Delegate(delegation) => {
+                if self.votes()
+                    && self.may_vote(turn, delegation.ballot.origin.node, &delegation.vote)
+                {
+                    self.on_delegate(turn, from, delegation);
                 }
             }
-            Message::Delegated(group) if !group.back.is_empty() => {
-                if self.votes() && self.may_vote(turn, group.ballot.origin.node, &group.vote) {
-                    self.on_delegated_back(turn, from, group);
+            Message::Delegated(delegation) if !delegation.back.is_empty() => {
+                if self.votes()
+                    && self.may_vote(turn, delegation.ballot.origin.node, &delegation.vote)
+                {
+                    self.on_delegated_back(turn, from, delegation);
                 }
             }
             Message::Combine {
@@ -94,8 +98,8 @@ impl Replica {
         else {
             return;
         };
-        if let Message::Delegated(group) = &message {
-            self.note_delegates_responded(turn.now.monotonic, group);
+        if let Message::Delegated(batch) = &message {
+            self.note_delegates_responded(turn.now.monotonic, batch);
         }
         let vote = vote.clone();
         let epoch = self.epoch_of(vote.row.shard());
@@ -113,7 +117,7 @@ impl Replica {
             Message::Promised {
                 ballot, promise, ..
             } => self.on_promised(turn, from, &vote, ballot, promise),
-            Message::Delegated(group) => self.on_delegated(turn, group),
+            Message::Delegated(batch) => self.on_delegated(turn, batch),
             Message::Combined {
                 ballot, combined, ..
             } => self.on_combined(turn, from, &vote, ballot, combined),
@@ -198,8 +202,8 @@ impl Replica {
         // Allow each batch to be delegated to every region again (`delegation.rs`). A region may have dropped a batch only because the
         // batch came from the previous rebalancing stage.
         let coordinators = self.strong.coordinators.values_mut();
-        for group in coordinators.filter_map(|it| it.group.as_mut()) {
-            group.delegates.clear();
+        for batch in coordinators.filter_map(|it| it.batch.as_mut()) {
+            batch.delegates.clear();
         }
         for shard in self.strong.rows().map(Row::shard).collect::<BTreeSet<_>>() {
             self.restart_proposals(turn, shard);

@@ -31,8 +31,8 @@ use crate::replica::replies::{answer_at, bundle_full, context_of, overflow, unwr
 use crate::replica::shard::{PendingReply, Shard};
 use crate::replica::step::Turn;
 use crate::replica::strong::claims::is_plain_write;
-use crate::replica::strong::group::{Group, GroupProposal};
 use crate::replica::strong::intents::{step_answer, step_of};
+use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
 
 impl Replica {
     /// Answers the local operations in a chosen batch, and logs the value if one of them has changed or read it.
@@ -40,13 +40,13 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        group: &Group,
-        proposal: &GroupProposal,
+        batch: &OpenBatch,
+        proposal: &BatchProposal,
     ) {
-        self.record_unlogged_losers(turn, row, group, proposal);
+        self.record_unlogged_losers(turn, row, batch, proposal);
         let (hlc, value) = (self.reply_hlc(turn), &*proposal.value);
         let (mut results, mut needs_entry) = (Vec::new(), false);
-        for (&id, outcome) in group.jobs.iter().zip(&proposal.outcomes) {
+        for (&id, outcome) in batch.jobs.iter().zip(&proposal.outcomes) {
             let Some(job) = self.jobs.get(&id) else {
                 needs_entry = true;
                 continue;
@@ -54,7 +54,7 @@ impl Replica {
             let step = step_of(&job.request.command);
             let is_locked =
                 *outcome == Outcome::Locked || self.is_locked_read(job, value, proposal.moment);
-            let trips = group.round_trips.saturating_add(job.round_trips);
+            let trips = batch.round_trips.saturating_add(job.round_trips);
             if is_locked && step.is_none() {
                 self.wait_for_lock(turn, id, trips);
                 continue;
@@ -63,7 +63,7 @@ impl Replica {
                 // This node's writes have had their turn.
                 self.strong.kept_priorities.take(std::slice::from_ref(row));
             }
-            if group.is_void && step.is_none() && matches!(outcome, Outcome::ConditionFailed { .. })
+            if batch.is_void && step.is_none() && matches!(outcome, Outcome::ConditionFailed { .. })
             {
                 needs_entry = true;
                 results.push((id, Err(Refusal::outdated_plan())));
@@ -107,11 +107,11 @@ impl Replica {
                 }
             }
         }
-        let has_steps = group
+        let has_steps = batch
             .operations
             .iter()
             .any(|it| matches!(it.action, Action::Intent(_)));
-        if !group.jobs.is_empty() && (!needs_entry || (has_steps && value.state.is_none())) {
+        if !batch.jobs.is_empty() && (!needs_entry || (has_steps && value.state.is_none())) {
             // A transaction relies on these votes although no entry follows, so this node must notice if a voter loses them.
             self.store_all_seen(turn);
         }
@@ -312,7 +312,7 @@ pub(super) fn read_answer(job: &Job, state: Option<&State>, at: Hlc) -> Result<A
 fn answer(
     job: &Job,
     outcome: &Outcome,
-    proposal: &GroupProposal,
+    proposal: &BatchProposal,
     context: &Context,
     has_groups: bool,
 ) -> Result<Answer, Refusal> {

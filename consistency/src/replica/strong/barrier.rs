@@ -95,13 +95,13 @@ impl Replica {
             return Vec::new();
         };
         let mut waiting: Vec<JobId> = coordinator.queue.iter().copied().collect();
-        let groups = coordinator.group.iter_mut().chain(&mut coordinator.away);
-        for group in groups.chain(&mut coordinator.back) {
-            if !group.proposed {
-                waiting.extend(&group.jobs);
+        let batches = coordinator.batch.iter_mut().chain(&mut coordinator.away);
+        for batch in batches.chain(&mut coordinator.back) {
+            if !batch.proposed {
+                waiting.extend(&batch.jobs);
             } else if !self.rules.broken(Mutant::OutdatedBatchProposed) {
-                group.is_void = true;
-                group.operations.iter_mut().for_each(void);
+                batch.is_void = true;
+                batch.operations.iter_mut().for_each(void);
             }
         }
         waiting.retain(|id| {

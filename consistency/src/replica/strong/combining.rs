@@ -47,7 +47,7 @@ use crate::version::{Ballot, Origin};
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
-use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
+use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
 use crate::replica::{Replica, Timer};
 
 /// Retries of a batch after which its coordinator also yields to a distant owner.
@@ -67,7 +67,7 @@ fn distance(round_trip: Duration) -> Duration {
 
 /// A batch that another coordinator has forwarded to this node.
 #[derive(Clone, Debug)]
-pub(crate) struct ForwardedGroup {
+pub(crate) struct ForwardedBatch {
     pub(crate) from: NodeId,
     /// The sender's round. If the sender has repeated its request, this is the newest round.
     vote: Vote,
@@ -125,19 +125,19 @@ impl Replica {
         if !self.is_suitable_owner(now, row, owner) {
             return false;
         }
-        let combines = |group: &Group| !group.handed.is_empty();
-        if self.group(row).is_some_and(combines) {
+        let combines = |batch: &OpenBatch| !batch.handed.is_empty();
+        if self.open_batch(row).is_some_and(combines) {
             if !self.ranks_before(now, owner) {
                 return false;
             }
             self.return_forwarded_batches(turn, row, |_| promised);
         }
-        let Some(group) = self.group_mut(row) else {
+        let Some(batch) = self.open_batch_mut(row) else {
             return false;
         };
         // The owner's ballot shows that it is alive, so allow this batch to be forwarded to it again, even if an earlier request to it
         // timed out.
-        group.combiners.retain(|tried| *tried != owner);
+        batch.combiners.retain(|tried| *tried != owner);
         self.strong
             .owners
             .keep(row, promised, now, self.batches.caps.owners);
@@ -174,13 +174,13 @@ impl Replica {
     /// Whether this node retries without backoff after a rejection. It does if it holds forwarded batches and outranks the
     /// competing proposer, which will yield when its own ballot is rejected.
     pub(crate) fn skips_backoff(&self, now: Duration, row: &Row, promised: Ballot) -> bool {
-        let combines = |group: &Group| !group.handed.is_empty();
+        let combines = |batch: &OpenBatch| !batch.handed.is_empty();
         let attempts = self
             .strong
             .coordinators
             .get(row)
             .map_or(0, |it| it.attempts);
-        self.group(row).is_some_and(combines)
+        self.open_batch(row).is_some_and(combines)
             && attempts < OWNER_ATTEMPTS_MAX
             && !self.ranks_before(now, promised.origin.node)
     }
@@ -201,8 +201,8 @@ impl Replica {
             return;
         };
         let mut handed = std::mem::take(&mut coordinator.handed);
-        if let Some(group) = &mut coordinator.group {
-            handed.append(&mut group.handed);
+        if let Some(batch) = &mut coordinator.batch {
+            handed.append(&mut batch.handed);
         }
         for forwarded in handed {
             let promised = winner(forwarded.batch.proposer);
@@ -236,13 +236,13 @@ impl Replica {
     ) -> bool {
         let (now, row) = (turn.now.monotonic, &vote.row);
         let coordinator = self.strong.coordinators.get_mut(row);
-        let same = |group: &Group| group.round == vote.round;
-        let Some(mut group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
+        let same = |batch: &OpenBatch| batch.round == vote.round;
+        let Some(mut batch) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
             return false;
         };
         // Proposing the batch here would preempt the new owner, so allow another request to it.
-        group.combiners.retain(|it| *it != promised.origin.node);
-        self.end_attempt(row, group.round, group.round_ends);
+        batch.combiners.retain(|it| *it != promised.origin.node);
+        self.end_attempt(row, batch.round, batch.round_ends);
         let _ = self.clock.adopt(Hlc(promised.n));
         match promised.origin.node == self.me.node {
             true => self.strong.owners.forget(row),
@@ -252,9 +252,9 @@ impl Replica {
                 .keep(row, promised, now, self.batches.caps.owners),
         }
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
-            coordinator.back.push_back(group);
+            coordinator.back.push_back(batch);
         }
-        self.next_group(turn, row);
+        self.next_batch(turn, row);
         true
     }
 
@@ -262,18 +262,18 @@ impl Replica {
     pub(crate) fn begin_combining(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let now = turn.now.monotonic;
         // Remove the requests that have timed out, because their clients were told that nothing was applied.
-        self.prune_group(row);
+        self.prune_batch(row);
         let owner = self.strong.owners.of(row, now).map(|it| it.origin.node);
-        let (Some(owner), Some(group)) = (owner, self.group(row)) else {
+        let (Some(owner), Some(open)) = (owner, self.open_batch(row)) else {
             return false;
         };
-        let stays = !group.handed.is_empty()
-            || group.combiners.contains(&owner)
-            || group.operations.is_empty();
+        let stays = !open.handed.is_empty()
+            || open.combiners.contains(&owner)
+            || open.operations.is_empty();
         if stays || !self.is_suitable_owner(now, row, owner) {
             return false;
         }
-        let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
+        let Some((batch, bytes)) = self.batch_to_forward(turn, row, open) else {
             return false;
         };
         let Some(peer) = self.peers.get(&owner) else {
@@ -282,28 +282,28 @@ impl Replica {
         let (there, far) = (peer.round_trip(), peer.region != self.me.region);
         let quorum = peer.quorum.unwrap_or_default();
         let patience = self.owner_timeout(now, row, owner, bytes);
-        let Some(group) = self.group_mut(row) else {
+        let Some(open) = self.open_batch_mut(row) else {
             return false;
         };
-        group.combiners.push(owner);
-        group.phase = GroupPhase::Combine(owner);
-        group.round_trips = group.round_trips.saturating_add(u8::from(far));
-        self.fix_group(row);
+        open.combiners.push(owner);
+        open.phase = BatchPhase::Combine(owner);
+        open.round_trips = open.round_trips.saturating_add(u8::from(far));
+        self.fix_batch(row);
         self.strong.owners.renew(row, owner, now + patience);
         let round = self.next_round_within(turn, row, patience);
         self.send_to_owner(turn, owner, self.vote(row, round), batch);
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
-            let group = coordinator.group.take();
+            let open = coordinator.batch.take();
             debug_assert!(
-                group.iter().all(|it| it.proposed && it.handed.is_empty()),
+                open.iter().all(|it| it.proposed && it.handed.is_empty()),
                 "a forwarded batch is fixed and carries no batches of other coordinators"
             );
-            coordinator.away.extend(group);
+            coordinator.away.extend(open);
             coordinator.paced_until = now + (there + quorum) / GROUPS_AWAY_MAX as u32;
             let wake = coordinator.paced_until;
             self.set_timer(wake, Timer::Retry(row.clone()));
         }
-        self.next_group(turn, row);
+        self.next_batch(turn, row);
         true
     }
 
@@ -353,15 +353,15 @@ impl Replica {
     pub(crate) fn resend_to_owner(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
         let now = turn.now.monotonic;
         let away = self.strong.coordinators.get(row).map(|it| &it.away);
-        let Some(group) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
+        let Some(open) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
             return false;
         };
-        let GroupPhase::Combine(owner) = group.phase else {
+        let BatchPhase::Combine(owner) = open.phase else {
             return false;
         };
-        let tried = group.combiners.iter().filter(|it| **it == owner).count();
-        let waits = group.jobs.iter().any(|id| self.jobs.contains_key(id));
-        let Some((batch, bytes)) = self.batch_to_forward(turn, row, group) else {
+        let tried = open.combiners.iter().filter(|it| **it == owner).count();
+        let waits = open.jobs.iter().any(|id| self.jobs.contains_key(id));
+        let Some((batch, bytes)) = self.batch_to_forward(turn, row, open) else {
             return false;
         };
         let patience = self.owner_timeout(now, row, owner, bytes);
@@ -373,10 +373,10 @@ impl Replica {
         self.strong.owners.renew(row, owner, now + patience);
         self.set_timer(now + patience, Timer::Attempt(row.clone(), round));
         let away = self.strong.coordinators.get_mut(row).map(|it| &mut it.away);
-        let group = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
-        if let Some(group) = group {
-            group.combiners.push(owner);
-            group.round_ends = now + patience;
+        let open = away.and_then(|away| away.iter_mut().find(|it| it.round == round));
+        if let Some(open) = open {
+            open.combiners.push(owner);
+            open.round_ends = now + patience;
         }
         if waits {
             self.send_to_owner(turn, owner, self.vote(row, round), batch);
@@ -390,12 +390,12 @@ impl Replica {
         &self,
         turn: &Turn<'_>,
         row: &Row,
-        group: &Group,
+        open: &OpenBatch,
     ) -> Option<(Batch, usize)> {
         let (slot, record) = self.load_row(turn, row).ok()?;
         let batch = Batch {
             eventual: unreported(record, &slot),
-            ..self.own_batch(row, group)
+            ..self.own_batch(row, open)
         };
         let bytes = bytes_of(&batch);
         (bytes <= COMBINE_BYTES_MAX).then_some((batch, bytes))
@@ -409,7 +409,7 @@ impl Replica {
             return Some(Ballot { n: 1, origin });
         }
         let coordinator = self.strong.coordinators.get(row)?;
-        let has_yielded = coordinator.group.is_none() && !coordinator.away.is_empty();
+        let has_yielded = coordinator.batch.is_none() && !coordinator.away.is_empty();
         let is_better = |it: NodeId| it != origin.node && self.ranks_before(now, it);
         let owner = self.strong.owners.of(row, now);
         owner.filter(|it| has_yielded && is_better(it.origin.node))
@@ -432,15 +432,15 @@ impl Replica {
         }
         let row = vote.row.clone();
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
-        let handed = ForwardedGroup {
+        let handed = ForwardedBatch {
             from,
             vote,
             batch,
             joined: 0,
             until: turn.now.monotonic + Duration::from_millis(HANDED_FOR_MS),
         };
-        let group = coordinator.group.as_mut();
-        let known = group.and_then(|group| group.known(&handed));
+        let open = coordinator.batch.as_mut();
+        let known = open.and_then(|open| open.known(&handed));
         if let Some(known) = known {
             // This is a repeated request for a batch that is already being proposed.
             (known.vote, known.until) = (handed.vote, handed.until);
@@ -454,7 +454,7 @@ impl Replica {
             coordinator.handed.push(handed);
         }
         // Start proposing, even if this node has forwarded its own batch to the sender. In that case, each node proposes the other's batch.
-        self.next_group(turn, &row);
+        self.next_batch(turn, &row);
     }
 
     /// Sends a chosen value to the coordinators whose batches it contains.
@@ -462,10 +462,10 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        group: &Group,
-        proposal: &GroupProposal,
+        batch: &OpenBatch,
+        proposal: &BatchProposal,
     ) {
-        if group.handed.is_empty() {
+        if batch.handed.is_empty() {
             return;
         }
         // Record how far each voter's store has advanced, so that this node can detect a voter that later loses its vote
@@ -476,13 +476,13 @@ impl Replica {
         let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {
             let waits = coordinator.is_some_and(|c| c.has_work_except_from(node));
-            let beside = group.handed.iter().any(|handed| handed.from != node);
-            waits || beside || !group.jobs.is_empty()
+            let beside = batch.handed.iter().any(|handed| handed.from != node);
+            waits || beside || !batch.jobs.is_empty()
         };
         let is_awaited = self
             .delay_of_claims(turn.now.monotonic, row.shard(), &proposal.value)
             .is_slow();
-        let busy: Vec<bool> = group
+        let busy: Vec<bool> = batch
             .handed
             .iter()
             .map(|it| owner && (is_awaited || others(it.from)))
@@ -490,9 +490,9 @@ impl Replica {
         let mut outcomes = proposal
             .outcomes
             .iter()
-            .skip(group.operations.len())
+            .skip(batch.operations.len())
             .cloned();
-        for (handed, busy) in group.handed.iter().zip(busy) {
+        for (handed, busy) in batch.handed.iter().zip(busy) {
             turn.note(Note::Combined);
             let count = handed.batch.operations.len();
             let combined = Combined {
@@ -504,7 +504,7 @@ impl Replica {
                     moment: proposal.moment,
                 },
                 voters: proposal.votes.nodes().iter().copied().collect(),
-                round_trips: group.round_trips.saturating_sub(handed.joined),
+                round_trips: batch.round_trips.saturating_sub(handed.joined),
                 busy,
             };
             let answer = Message::Combined {
@@ -535,12 +535,12 @@ impl Replica {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
-        let is_answered = |group: &Group| {
-            let to = matches!(group.phase, GroupPhase::Combine(owner) if owner == from);
-            let all = executed.outcomes.len() == group.operations.len();
-            to && all && group.round == vote.round
+        let is_answered = |batch: &OpenBatch| {
+            let to = matches!(batch.phase, BatchPhase::Combine(owner) if owner == from);
+            let all = executed.outcomes.len() == batch.operations.len();
+            to && all && batch.round == vote.round
         };
-        let Some(mut group) = coordinator.remove_forwarded(is_answered) else {
+        let Some(mut batch) = coordinator.remove_forwarded(is_answered) else {
             return;
         };
         self.accept_chosen_intents(turn, row, ballot, &executed.value);
@@ -552,8 +552,8 @@ impl Replica {
         } else {
             self.strong.owners.forget(row);
         }
-        group.round_trips = group.round_trips.saturating_add(round_trips);
-        group.phase = GroupPhase::Accept(GroupProposal {
+        batch.round_trips = batch.round_trips.saturating_add(round_trips);
+        batch.phase = BatchPhase::Accept(BatchProposal {
             ballot,
             value: executed.value,
             outcomes: executed.outcomes,
@@ -563,8 +563,8 @@ impl Replica {
             path: Path::Combined,
             along: None,
         });
-        self.conclude(turn, row, &group);
-        self.next_group(turn, row);
+        self.conclude(turn, row, &batch);
+        self.next_batch(turn, row);
     }
 
     /// Reclaims a forwarded batch after a timeout, to propose it here. Returns `false` if the round does not belong to a forwarded batch.
@@ -575,18 +575,18 @@ impl Replica {
         round: u64,
     ) -> bool {
         let coordinator = self.strong.coordinators.get_mut(row);
-        let same = |group: &Group| group.round == round;
-        let Some(mut group) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
+        let same = |batch: &OpenBatch| batch.round == round;
+        let Some(mut batch) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
             return false;
         };
-        self.end_attempt(row, group.round, group.round_ends);
+        self.end_attempt(row, batch.round, batch.round_ends);
         self.strong.owners.forget(row);
-        group.refused = true;
+        batch.refused = true;
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.reclaims += 1;
-            coordinator.back.push_back(group);
+            coordinator.back.push_back(batch);
         }
-        self.next_group(turn, row);
+        self.next_batch(turn, row);
         true
     }
 
@@ -595,12 +595,12 @@ impl Replica {
         let Some(coordinator) = self.strong.coordinators.get(row) else {
             return;
         };
-        let handed = |group: &&Group| match group.phase {
-            GroupPhase::Combine(owner) => from.is_none_or(|node| node == owner),
+        let handed = |batch: &&OpenBatch| match batch.phase {
+            BatchPhase::Combine(owner) => from.is_none_or(|node| node == owner),
             _ => false,
         };
         let away = coordinator.away.iter().filter(handed);
-        for round in away.map(|group| group.round).collect::<Vec<u64>>() {
+        for round in away.map(|batch| batch.round).collect::<Vec<u64>>() {
             self.reclaim_after_timeout(turn, row, round);
         }
     }

@@ -38,15 +38,15 @@ use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Turn;
 use crate::replica::strong::StrongState;
-use crate::replica::strong::group::{Coordinator, Group, GroupPhase, GroupProposal};
 use crate::replica::strong::kept::ProposalStart;
+use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
 use crate::replica::{Replica, Timer};
 
 impl StrongState {
-    /// The current batch of a row. Unlike [`Replica::group_mut`], it does not borrow the rest of the replica.
-    fn group_mut(&mut self, row: &Row) -> Option<&mut Group> {
-        self.coordinators.get_mut(row)?.group.as_mut()
+    /// The current batch of a row. Unlike [`Replica::open_batch_mut`], it does not borrow the rest of the replica.
+    fn open_batch_mut(&mut self, row: &Row) -> Option<&mut OpenBatch> {
+        self.coordinators.get_mut(row)?.batch.as_mut()
     }
 }
 
@@ -135,27 +135,27 @@ impl Replica {
         }
         coordinator.queue.extend(self.strong.deferred.remove(&row));
         coordinator.queue.push_back(id);
-        self.next_group(turn, &row);
+        self.next_batch(turn, &row);
     }
 
     /// Starts the row's next batch. A batch that came back from the owner goes before a new one.
-    fn begin_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    fn begin_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let number = self.clock.tick(turn.now).0;
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
         debug_assert!(
-            coordinator.group.is_none(),
+            coordinator.batch.is_none(),
             "a coordinator proposes one batch of its own per row at a time"
         );
         coordinator.attempts = 0;
         if let Some(back) = coordinator.back.pop_front() {
-            coordinator.group = Some(back);
+            coordinator.batch = Some(back);
             self.begin_attempt(turn, row);
             return;
         }
         coordinator.begun += 1;
-        coordinator.group = Some(Group {
+        coordinator.batch = Some(OpenBatch {
             number,
             ordinal: coordinator.begun,
             jobs: Vec::new(),
@@ -169,46 +169,46 @@ impl Replica {
             round: 0,
             round_ends: Duration::ZERO,
             round_trips: 0,
-            phase: GroupPhase::Paused,
+            phase: BatchPhase::Paused,
         });
         self.begin_attempt(turn, row);
     }
 
     /// Adds the batches that other coordinators have forwarded to this node to the current batch. Also adds queued operations, unless the
     /// batch is already fixed.
-    fn fill_group(&mut self, row: &Row) {
+    fn fill_batch(&mut self, row: &Row) {
         let (jobs, caps) = (&self.jobs, &self.batches.caps);
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
-        let Some(group) = coordinator.group.as_mut() else {
+        let Some(batch) = coordinator.batch.as_mut() else {
             return;
         };
         // A forwarded batch has its own ID, so it can join a batch that is already fixed.
-        group.add_forwarded(&mut coordinator.handed, caps.forwarded_groups);
-        if group.proposed {
+        batch.add_forwarded(&mut coordinator.handed, caps.forwarded_groups);
+        if batch.proposed {
             return;
         }
         let payload = |id: &JobId| jobs.get(id).map(|job| payload(&job.request.command));
-        let mut bytes: usize = group.jobs.iter().filter_map(payload).sum();
-        while group.jobs.len() < caps.group_operations && bytes < caps.group_bytes {
+        let mut bytes: usize = batch.jobs.iter().filter_map(payload).sum();
+        while batch.jobs.len() < caps.group_operations && bytes < caps.group_bytes {
             let Some(id) = coordinator.queue.pop_front() else {
                 break;
             };
             if let Some(more) = payload(&id) {
                 bytes += more;
-                group.jobs.push(id);
+                batch.jobs.push(id);
             }
         }
-        self.prune_group(row);
+        self.prune_batch(row);
     }
 
     /// Removes cancelled and expired requests from a batch that has not been proposed yet.
-    pub(crate) fn prune_group(&mut self, row: &Row) {
+    pub(crate) fn prune_batch(&mut self, row: &Row) {
         let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
         let lifetime = |ttl| self.time.lifetime(ttl);
-        if let Some(group) = self.strong.group_mut(row).filter(|g| !g.proposed) {
-            group.jobs.retain(|id| jobs.contains_key(id));
+        if let Some(batch) = self.strong.open_batch_mut(row).filter(|g| !g.proposed) {
+            batch.jobs.retain(|id| jobs.contains_key(id));
             let operation = |id: &JobId| {
                 let job = jobs.get(id)?;
                 Some(Operation {
@@ -217,21 +217,21 @@ impl Replica {
                     ..operation_of(topology, &job.request, resets, lifetime)?
                 })
             };
-            group.operations = group.jobs.iter().filter_map(operation).collect();
+            batch.operations = batch.jobs.iter().filter_map(operation).collect();
         }
     }
 
     /// Fixes the operations of a batch before it leaves this node. From now on, each of them may take effect.
-    pub(crate) fn fix_group(&mut self, row: &Row) {
-        let Some(group) = self.group_mut(row) else {
+    pub(crate) fn fix_batch(&mut self, row: &Row) {
+        let Some(batch) = self.open_batch_mut(row) else {
             return;
         };
         debug_assert!(
-            group.operations.len() <= GROUP_OPERATIONS_MAX,
+            batch.operations.len() <= GROUP_OPERATIONS_MAX,
             "a batch stays within the size that delegates and owners accept"
         );
-        group.proposed = true;
-        for id in group.jobs.clone() {
+        batch.proposed = true;
+        for id in batch.jobs.clone() {
             self.begun(id);
         }
     }
@@ -239,23 +239,23 @@ impl Replica {
     /// Stops proposing the batches that no client waits for. They may already have taken effect.
     fn drop_abandoned(&mut self, now: Duration, row: &Row) {
         let jobs = &self.jobs;
-        let Some(group) = self.strong.group_mut(row) else {
+        let Some(batch) = self.strong.open_batch_mut(row) else {
             return;
         };
-        group.handed.retain(|handed| now < handed.until);
-        if !group.jobs.iter().any(|id| jobs.contains_key(id)) {
-            group.jobs.clear();
-            group.operations.clear();
+        batch.handed.retain(|handed| now < handed.until);
+        if !batch.jobs.iter().any(|id| jobs.contains_key(id)) {
+            batch.jobs.clear();
+            batch.operations.clear();
         }
     }
 
     /// Starts an attempt to get the row's batch chosen, on the first path that applies.
     pub(crate) fn begin_attempt(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        self.fill_group(row);
+        self.fill_batch(row);
         self.drop_abandoned(turn.now.monotonic, row);
-        let waits = |group: &Group| !(group.handed.is_empty() && group.jobs.is_empty());
-        if !self.group(row).is_some_and(waits) {
-            self.end_group(turn, row);
+        let waits = |batch: &OpenBatch| !(batch.handed.is_empty() && batch.jobs.is_empty());
+        if !self.open_batch(row).is_some_and(waits) {
+            self.close_batch(turn, row);
             return;
         }
         let begun = self.begin_combining(turn, row)
@@ -266,48 +266,48 @@ impl Replica {
         }
         let ballot = self.fresh_ballot(turn);
         let round = self.next_round_for(turn, row);
-        if let Some(group) = self.group_mut(row) {
-            group.phase = GroupPhase::Prepare(Attempt::new(ballot));
-            group.round_trips = group.round_trips.saturating_add(1);
+        if let Some(batch) = self.open_batch_mut(row) {
+            batch.phase = BatchPhase::Prepare(Attempt::new(ballot));
+            batch.round_trips = batch.round_trips.saturating_add(1);
         }
         let vote = self.vote(row, round);
         self.send_to_voters(turn, row.shard(), &Message::Prepare { vote, ballot });
     }
 
     /// Ends a finished or abandoned batch, and starts the next one if there is any.
-    fn end_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let group = self
+    fn close_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
+        let batch = self
             .strong
             .coordinators
             .get_mut(row)
-            .and_then(|c| c.group.take());
-        if let Some(group) = group {
-            self.end_attempt(row, group.round, group.round_ends);
+            .and_then(|c| c.batch.take());
+        if let Some(batch) = batch {
+            self.end_attempt(row, batch.round, batch.round_ends);
         }
-        self.next_group(turn, row);
+        self.next_batch(turn, row);
     }
 
     /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is already running, for example
     /// because a resumed request has started it.
-    pub(crate) fn next_group(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn next_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
         let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
         let Some(coordinator) = free else {
             return;
         };
         if coordinator.has_pending_work() {
-            self.begin_group(turn, row);
+            self.begin_batch(turn, row);
         } else if coordinator.away.is_empty() {
             self.strong.coordinators.remove(row);
         }
     }
 
-    pub(crate) fn group(&self, row: &Row) -> Option<&Group> {
-        self.strong.coordinators.get(row)?.group.as_ref()
+    pub(crate) fn open_batch(&self, row: &Row) -> Option<&OpenBatch> {
+        self.strong.coordinators.get(row)?.batch.as_ref()
     }
 
-    pub(crate) fn group_mut(&mut self, row: &Row) -> Option<&mut Group> {
-        self.strong.group_mut(row)
+    pub(crate) fn open_batch_mut(&mut self, row: &Row) -> Option<&mut OpenBatch> {
+        self.strong.open_batch_mut(row)
     }
 
     /// Starts a new round for the row's batch, with the default timeout.
@@ -330,9 +330,9 @@ impl Replica {
             Timer::Attempt(row.clone(), round),
         );
         self.strong.proposals.insert(round, row.clone());
-        if let Some(group) = self.group_mut(row) {
-            let old = std::mem::replace(&mut group.round, round);
-            let ends = std::mem::replace(&mut group.round_ends, turn.now.monotonic + patience);
+        if let Some(batch) = self.open_batch_mut(row) {
+            let old = std::mem::replace(&mut batch.round, round);
+            let ends = std::mem::replace(&mut batch.round_ends, turn.now.monotonic + patience);
             self.end_attempt(row, old, ends);
         }
         round
@@ -411,10 +411,10 @@ impl Replica {
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let Some(group) = self.strong.group_mut(&row) else {
+        let Some(batch) = self.strong.open_batch_mut(&row) else {
             return;
         };
-        let GroupPhase::Prepare(attempt) = &mut group.phase else {
+        let BatchPhase::Prepare(attempt) = &mut batch.phase else {
             return;
         };
         if attempt.ballot != ballot {
@@ -454,23 +454,23 @@ impl Replica {
             self.strong.dependencies.note_absorbed();
         }
         // Remove the requests that have timed out, because their clients were told that nothing was applied.
-        self.prune_group(row);
+        self.prune_batch(row);
         let batches = self.batches(row);
         if batches.is_empty() {
-            self.end_group(turn, row);
+            self.close_batch(turn, row);
             return;
         }
         base.absorb_batches(&batches, self.rules);
         let place = self.place(turn, row, ballot);
         #[cfg(feature = "mutants")]
         let mutation = self.proposal_mutation(row, &base, place);
-        let Some(group) = self.group_mut(row) else {
+        let Some(batch) = self.open_batch_mut(row) else {
             return;
         };
-        note_group(turn, &base.value, &batches);
+        note_batches(turn, &base.value, &batches);
         let absorbed = base.absorbed;
         let (value, outcomes) = base.apply_batches(&batches, place);
-        group.phase = GroupPhase::Accept(GroupProposal {
+        batch.phase = BatchPhase::Accept(BatchProposal {
             ballot,
             value: value.clone(),
             outcomes,
@@ -480,12 +480,12 @@ impl Replica {
             path,
             along: Some(Along::new(next)),
         });
-        group.round_trips = group.round_trips.saturating_add(1);
+        batch.round_trips = batch.round_trips.saturating_add(1);
         #[cfg(feature = "mutants")]
         if self.apply_proposal_mutation(turn, row, &mutation) {
             return;
         }
-        self.fix_group(row);
+        self.fix_batch(row);
         let round = self.next_round_for(turn, row);
         let vote = self.vote(row, round);
         #[cfg(feature = "mutants")]
@@ -544,17 +544,17 @@ impl Replica {
 
     /// The batches to propose under the next ballot: the local batch if it has operations, followed by the forwarded batches.
     pub(crate) fn batches(&self, row: &Row) -> Vec<Batch> {
-        let Some(group) = self.group(row) else {
+        let Some(batch) = self.open_batch(row) else {
             return Vec::new();
         };
-        let own = Some(self.own_batch(row, group));
+        let own = Some(self.own_batch(row, batch));
         let own = own.filter(|own| !own.operations.is_empty());
-        let handed = group.handed.iter().map(|handed| handed.batch.clone());
+        let handed = batch.handed.iter().map(|handed| handed.batch.clone());
         own.into_iter().chain(handed).collect()
     }
 
     /// Builds the `Batch` for local operations, without the row's eventual state.
-    pub(crate) fn own_batch(&self, row: &Row, group: &Group) -> Batch {
+    pub(crate) fn own_batch(&self, row: &Row, batch: &OpenBatch) -> Batch {
         let oldest = self
             .strong
             .coordinators
@@ -562,9 +562,9 @@ impl Replica {
             .and_then(Coordinator::oldest);
         Batch {
             proposer: self.own_proposer(),
-            group: group.number,
-            oldest: oldest.unwrap_or(group.number),
-            operations: group.operations.clone(),
+            group: batch.number,
+            oldest: oldest.unwrap_or(batch.number),
+            operations: batch.operations.clone(),
             eventual: None,
         }
     }
@@ -595,10 +595,10 @@ impl Replica {
         let Some(voters) = self.shards.get(&row.shard()).map(|h| h.voters()) else {
             return;
         };
-        let Some(group) = self.strong.group_mut(row) else {
+        let Some(batch) = self.strong.open_batch_mut(row) else {
             return;
         };
-        let GroupPhase::Accept(proposal) = &mut group.phase else {
+        let BatchPhase::Accept(proposal) = &mut batch.phase else {
             return;
         };
         if proposal.ballot != ballot || !proposal.votes.count(from) {
@@ -618,40 +618,40 @@ impl Replica {
 
     /// Completes a batch whose value is chosen, and starts the next batch.
     pub(crate) fn on_chosen(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let Some(group) = self
+        let Some(batch) = self
             .strong
             .coordinators
             .get_mut(row)
-            .and_then(|c| c.group.take())
+            .and_then(|c| c.batch.take())
         else {
             return;
         };
         debug_assert!(
-            group.proposed || self.rules.has_mutant(),
+            batch.proposed || self.rules.has_mutant(),
             "a batch is fixed before it is chosen"
         );
         debug_assert!(
-            match (&group.phase, self.shards.get(&row.shard())) {
-                (GroupPhase::Accept(proposal), Some(held)) => proposal.votes.reached(held.voters()),
+            match (&batch.phase, self.shards.get(&row.shard())) {
+                (BatchPhase::Accept(proposal), Some(held)) => proposal.votes.reached(held.voters()),
                 _ => false,
             } || self.rules.has_mutant(),
             "a value is chosen only when a quorum has accepted it"
         );
-        self.keep_ballot(turn.now.monotonic, row, &group);
-        self.conclude(turn, row, &group);
-        self.next_group(turn, row);
+        self.keep_ballot(turn.now.monotonic, row, &batch);
+        self.conclude(turn, row, &batch);
+        self.next_batch(turn, row);
     }
 
     /// Logs the value of a chosen batch, and replies once the entry is durable.
-    pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, group: &Group) {
+    pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, batch: &OpenBatch) {
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.reclaims = 0;
         }
-        self.end_attempt(row, group.round, group.round_ends);
-        if let GroupPhase::Accept(proposal) = &group.phase {
+        self.end_attempt(row, batch.round, batch.round_ends);
+        if let BatchPhase::Accept(proposal) = &batch.phase {
             self.strong.settling.note_chosen(row, proposal.ballot);
-            self.answer_batch(turn, row, group, proposal);
-            self.answer_forwarded_batches(turn, row, group, proposal);
+            self.answer_batch(turn, row, batch, proposal);
+            self.answer_forwarded_batches(turn, row, batch, proposal);
             #[cfg(feature = "mutants")]
             if self.rules.broken(Mutant::ViewJoinedAtCommit) {
                 self.broadcast_chosen(turn, row, proposal);
@@ -668,9 +668,9 @@ impl Replica {
         if self.yields(turn, row, promised) && self.begin_combining(turn, row) {
             return;
         }
-        let idle = |group: &Group| group.jobs.is_empty() && group.handed.is_empty();
-        if self.group(row).is_some_and(idle) {
-            self.end_group(turn, row);
+        let idle = |batch: &OpenBatch| batch.jobs.is_empty() && batch.handed.is_empty();
+        if self.open_batch(row).is_some_and(idle) {
+            self.close_batch(turn, row);
             return;
         }
         let round_trip = self.quorum_round_trip(turn.now.monotonic, row.shard());
@@ -678,17 +678,17 @@ impl Replica {
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
-        let Some(group) = &mut coordinator.group else {
+        let Some(batch) = &mut coordinator.batch else {
             return;
         };
-        group.refused = true;
+        batch.refused = true;
         if skips_backoff {
             coordinator.attempts += 1;
             self.begin_attempt(turn, row);
             return;
         }
-        group.phase = GroupPhase::Paused;
-        let (round, ends) = (group.round, group.round_ends);
+        batch.phase = BatchPhase::Paused;
+        let (round, ends) = (batch.round, batch.round_ends);
         let doublings = coordinator.attempts.min(4);
         coordinator.attempts += 1;
         self.end_attempt(row, round, ends);
@@ -701,11 +701,11 @@ impl Replica {
     /// Resumes a row's coordinator after a pause.
     pub(crate) fn on_retry_timer(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let paused = self
-            .group_mut(row)
-            .is_some_and(|group| matches!(group.phase, GroupPhase::Paused));
+            .open_batch_mut(row)
+            .is_some_and(|batch| matches!(batch.phase, BatchPhase::Paused));
         match paused {
             true => self.begin_attempt(turn, row),
-            false => self.next_group(turn, row),
+            false => self.next_batch(turn, row),
         }
     }
 
@@ -718,8 +718,8 @@ impl Replica {
             && !self.extend_delegation(turn.now.monotonic, row, round)
         {
             self.note_delegation_timeout(turn, row);
-            let accepting = |group: &Group| matches!(group.phase, GroupPhase::Accept(_));
-            if self.group(row).is_some_and(accepting) {
+            let accepting = |batch: &OpenBatch| matches!(batch.phase, BatchPhase::Accept(_));
+            if self.open_batch(row).is_some_and(accepting) {
                 self.avoid_relays(turn);
             }
             if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
@@ -750,10 +750,10 @@ impl Replica {
             return Vec::new();
         };
         let mut jobs = Vec::from(coordinator.queue);
-        let groups = coordinator.group.into_iter().chain(coordinator.away);
-        for group in groups.chain(coordinator.back) {
-            self.end_attempt(row, group.round, group.round_ends);
-            jobs.extend(group.jobs);
+        let batches = coordinator.batch.into_iter().chain(coordinator.away);
+        for batch in batches.chain(coordinator.back) {
+            self.end_attempt(row, batch.round, batch.round_ends);
+            jobs.extend(batch.jobs);
         }
         jobs
     }
@@ -826,7 +826,7 @@ pub(super) fn operation_of(
 }
 
 /// Reports the rare code paths that a proposal takes: a deduplicated retry, or several operations in one batch.
-fn note_group(turn: &mut Turn<'_>, base: &StrongValue, batches: &[Batch]) {
+fn note_batches(turn: &mut Turn<'_>, base: &StrongValue, batches: &[Batch]) {
     if recalls_any(base, batches) {
         turn.note(Note::RequestRecalled);
     }

@@ -38,7 +38,7 @@ use crate::version::Ballot;
 
 use crate::replica::step::Turn;
 use crate::replica::strong::acceptor::promise_of;
-use crate::replica::strong::group::{GroupPhase, GroupProposal};
+use crate::replica::strong::open_batch::{BatchPhase, BatchProposal};
 use crate::replica::{Replica, Timer};
 
 /// A route through a quorum that consists of this region and one other region.
@@ -125,11 +125,11 @@ impl Replica {
     /// Delegates the row's batch if a suitable route exists. Returns whether it did.
     pub(crate) fn begin_delegation(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
         let routes = self.routes(turn.now.monotonic, row.shard());
-        let Some(group) = self.group(row) else {
+        let Some(batch) = self.open_batch(row) else {
             return false;
         };
         let preferred = self.strong.intents.delegate_of(row);
-        let suitable = routes.iter().filter(|route| group.suits(route.region));
+        let suitable = routes.iter().filter(|route| batch.suits(route.region));
         let Some(route) = suitable
             .min_by_key(|it| Some(it.region) != preferred)
             .cloned()
@@ -140,13 +140,13 @@ impl Replica {
         let Some((promise, batches)) = self.prepare_delegation(turn, row, ballot) else {
             return false;
         };
-        let Some(group) = self.group_mut(row) else {
+        let Some(batch) = self.open_batch_mut(row) else {
             return false;
         };
-        group.delegates.push(route.region);
-        group.phase = GroupPhase::Delegate(ballot, route.clone());
-        group.round_trips = group.round_trips.saturating_add(1);
-        self.fix_group(row);
+        batch.delegates.push(route.region);
+        batch.phase = BatchPhase::Delegate(ballot, route.clone());
+        batch.round_trips = batch.round_trips.saturating_add(1);
+        self.fix_batch(row);
         let patience = self.delegation_timeout(turn.now.monotonic, &route);
         let round = self.next_round_within(turn, row, patience);
         let message = Delegate {
@@ -182,16 +182,16 @@ impl Replica {
 
     /// Extends a round that has timed out, if it is a delegation and the queues have grown since it began. Returns whether it did.
     pub(crate) fn extend_delegation(&mut self, now: Duration, row: &Row, round: u64) -> bool {
-        let group = self.group(row).filter(|it| it.round == round);
-        let Some(GroupPhase::Delegate(_, route)) = group.map(|it| &it.phase) else {
+        let batch = self.open_batch(row).filter(|it| it.round == round);
+        let Some(BatchPhase::Delegate(_, route)) = batch.map(|it| &it.phase) else {
             return false;
         };
         let ends = route.chosen_at + self.delegation_timeout(now, route);
         if ends <= now {
             return false;
         }
-        if let Some(group) = self.group_mut(row) {
-            group.round_ends = ends;
+        if let Some(batch) = self.open_batch_mut(row) {
+            batch.round_ends = ends;
         }
         self.set_timer(ends, Timer::Attempt(row.clone(), round));
         true
@@ -200,7 +200,9 @@ impl Replica {
     /// Returns a new ballot. With the deliberate bug `DelegationReusesBallot`, returns the ballot of the previous delegation instead.
     fn ballot_to_delegate(&mut self, turn: &Turn<'_>, row: &Row) -> Ballot {
         if self.rules.broken(Mutant::DelegationReusesBallot)
-            && let Some(ballot) = self.group(row).and_then(|group| group.delegated_under())
+            && let Some(ballot) = self
+                .open_batch(row)
+                .and_then(|batch| batch.delegated_under())
         {
             return ballot;
         }
@@ -238,54 +240,60 @@ impl Replica {
     }
 
     /// Adds this node's promise to a delegated batch. Executes the batch if that completes a quorum, and otherwise forwards it.
-    pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, group: Delegate) {
+    pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, delegation: Delegate) {
         let short = |batch: &Batch| batch.operations.len() <= GROUP_OPERATIONS_MAX;
-        if group.errands.len() > HANDED_MAX + 1 || !group.errands.iter().all(short) {
+        if delegation.errands.len() > HANDED_MAX + 1 || !delegation.errands.iter().all(short) {
             // A correct coordinator never sends this many batches or operations.
             return;
         }
         let votes = self.peers.get(&from).is_some_and(|peer| peer.votes);
         let votes = votes || self.rules.broken(Mutant::DelegatesWithoutVote);
-        if !votes || group.promises.by.last() != Some(&from) {
+        if !votes || delegation.promises.by.last() != Some(&from) {
             // Drop the batch, because the sender's promise does not count: the sender is not known to vote, or did not add the last
             // promise. If the sender has only just begun to vote, the ordinary phases will ask it again.
             return;
         }
-        let (mut slot, record) = match self.load_row(turn, &group.vote.row) {
+        let (mut slot, record) = match self.load_row(turn, &delegation.vote.row) {
             Ok(loaded) => loaded,
             Err(damage) => {
                 self.handle_damage(turn, damage);
                 return;
             }
         };
-        let Some(held) = self.shards.get(&group.vote.row.shard()) else {
+        let Some(held) = self.shards.get(&delegation.vote.row.shard()) else {
             return;
         };
         let voters = held.voters().clone();
-        let place = self.place(turn, &group.vote.row, group.ballot);
+        let place = self.place(turn, &delegation.vote.row, delegation.ballot);
         let own = (self.me.node, promise_of(slot.clone(), record));
-        let back = group.promises.by.clone();
+        let back = delegation.promises.by.clone();
         match take_delegated(
             &mut slot,
-            group.promises,
+            delegation.promises,
             own,
             &voters,
-            &group.errands,
+            &delegation.errands,
             place,
         ) {
-            Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
+            Err(nack) => self.refuse_delegate(turn, delegation.vote, delegation.ballot, nack),
             Ok(Taken::Promised(promises)) => {
-                self.store_promise(turn, &group.vote.row, group.ballot);
+                self.store_promise(turn, &delegation.vote.row, delegation.ballot);
                 // Record how far the sender's store has advanced, so that this node notices if the sender restarts with an old copy of its
                 // store. The record is durable before this node sends its acceptance.
                 self.store_seen_of(turn, from);
-                self.send_along_route(turn, Delegate { promises, ..group });
+                self.send_along_route(
+                    turn,
+                    Delegate {
+                        promises,
+                        ..delegation
+                    },
+                );
             }
             Ok(Taken::Executed(executed)) => {
                 let made = Delegated {
-                    vote: group.vote,
-                    ballot: group.ballot,
-                    next: group.next,
+                    vote: delegation.vote,
+                    ballot: delegation.ballot,
+                    next: delegation.next,
                     executed,
                     accepted: Vec::new(),
                     back,
@@ -297,10 +305,10 @@ impl Replica {
 
     /// Sends a batch to the next replica on its route. Drops the batch if the route ends before it reaches a quorum,
     /// which cannot happen with a correct coordinator.
-    fn send_along_route(&mut self, turn: &mut Turn<'_>, mut group: Delegate) {
-        if !group.ahead.is_empty() {
-            let next = group.ahead.remove(0);
-            self.send(turn, next, Message::Delegate(group));
+    fn send_along_route(&mut self, turn: &mut Turn<'_>, mut delegation: Delegate) {
+        if !delegation.ahead.is_empty() {
+            let next = delegation.ahead.remove(0);
+            self.send(turn, next, Message::Delegate(delegation));
         }
     }
 
@@ -319,18 +327,18 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         from: NodeId,
-        group: Delegated,
+        delegation: Delegated,
     ) {
-        let mut slot = match self.load_slot(turn, &group.vote.row) {
+        let mut slot = match self.load_slot(turn, &delegation.vote.row) {
             Ok(slot) => slot,
             Err(damage) => {
                 self.handle_damage(turn, damage);
                 return;
             }
         };
-        match slot.accept(group.ballot, &group.executed.value, self.rules) {
-            Ok(_) => self.return_along_route(turn, from, slot, group),
-            Err(nack) => self.refuse_delegate(turn, group.vote, group.ballot, nack),
+        match slot.accept(delegation.ballot, &delegation.executed.value, self.rules) {
+            Ok(_) => self.return_along_route(turn, from, slot, delegation),
+            Err(nack) => self.refuse_delegate(turn, delegation.vote, delegation.ballot, nack),
         }
     }
 
@@ -340,23 +348,25 @@ impl Replica {
         turn: &mut Turn<'_>,
         from: NodeId,
         mut slot: Slot,
-        mut group: Delegated,
+        mut delegation: Delegated,
     ) {
-        let row = &group.vote.row;
-        self.store_accepted(turn, row, group.ballot, &group.executed.value);
+        let row = &delegation.vote.row;
+        self.store_accepted(turn, row, delegation.ballot, &delegation.executed.value);
         let promised = |next: &Ballot| self.promise_along(turn, row, &mut slot, *next);
-        group.next = group.next.filter(promised);
+        delegation.next = delegation.next.filter(promised);
         self.store_seen_of(turn, from);
-        group.accepted.push(self.me.node);
-        if let Some(next) = group.back.pop() {
-            self.send(turn, next, Message::Delegated(group));
+        delegation.accepted.push(self.me.node);
+        if let Some(next) = delegation.back.pop() {
+            self.send(turn, next, Message::Delegated(delegation));
         }
     }
 
     /// Handles the result of a delegation, which all other replicas on the route have accepted. This node's vote completes the quorum.
     pub(crate) fn on_delegated(&mut self, turn: &mut Turn<'_>, made: Delegated) {
         let (row, ballot) = (&made.vote.row, made.ballot);
-        let delegated = self.group(row).and_then(|group| group.delegated_under());
+        let delegated = self
+            .open_batch(row)
+            .and_then(|batch| batch.delegated_under());
         if delegated != Some(ballot) {
             return;
         }
@@ -367,13 +377,13 @@ impl Replica {
             return;
         }
         let outdated = self.note_delegation_result(turn.now.monotonic, row, &made.executed.value);
-        let Some(group) = self.group_mut(row) else {
+        let Some(batch) = self.open_batch_mut(row) else {
             return;
         };
-        let shared = group.operations.len() > 1;
+        let shared = batch.operations.len() > 1;
         let (absorbed, recalled) = (made.executed.absorbed, made.executed.recalled);
         let value = made.executed.value.clone();
-        group.phase = GroupPhase::Accept(GroupProposal {
+        batch.phase = BatchPhase::Accept(BatchProposal {
             ballot,
             value: made.executed.value,
             outcomes: made.executed.outcomes,
@@ -417,21 +427,21 @@ impl Replica {
         value: &StrongValue,
     ) -> Vec<NodeId> {
         let strong = &mut self.strong;
-        let Some(group) = strong
+        let Some(batch) = strong
             .coordinators
             .get(row)
-            .and_then(|it| it.group.as_ref())
+            .and_then(|it| it.batch.as_ref())
         else {
             return Vec::new();
         };
-        let GroupPhase::Delegate(_, route) = &group.phase else {
+        let BatchPhase::Delegate(_, route) = &batch.phase else {
             return Vec::new();
         };
         let queueing = strong.queueing.entry(route.region).or_default();
         queueing.note_response(now, route.expected_at());
         let regions = strong
             .intents
-            .note_delegate(row, route.region, &group.delegates, value);
+            .note_delegate(row, route.region, &batch.delegates, value);
         if regions.is_empty() {
             return Vec::new();
         }
@@ -485,7 +495,8 @@ impl Replica {
     /// Counts a timeout against every node on the route, if the row's batch was delegated.
     pub(crate) fn note_delegation_timeout(&mut self, turn: &mut Turn<'_>, row: &Row) {
         let now = turn.now.monotonic;
-        let Some(GroupPhase::Delegate(ballot, route)) = self.group(row).map(|it| &it.phase) else {
+        let Some(BatchPhase::Delegate(ballot, route)) = self.open_batch(row).map(|it| &it.phase)
+        else {
             return;
         };
         let (ballot, route) = (*ballot, route.clone());

@@ -190,8 +190,8 @@ impl Dependencies {
             Message::Promised { vote, ballot, .. } if step.allows_early_promises => {
                 (*ballot, state_of(&vote.row))
             }
-            Message::Delegate(group) if step.allows_early_promises => {
-                (group.ballot, state_of(&group.vote.row))
+            Message::Delegate(delegation) if step.allows_early_promises => {
+                (delegation.ballot, state_of(&delegation.vote.row))
             }
             Message::Accepted { ballot, .. } if rules.broken(Mutant::AcceptanceSentEarly) => {
                 (*ballot, 0)

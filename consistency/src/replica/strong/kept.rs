@@ -24,7 +24,7 @@ use crate::version::Ballot;
 
 use crate::replica::step::Turn;
 use crate::replica::strong::StrongState;
-use crate::replica::strong::group::{Group, GroupPhase};
+use crate::replica::strong::open_batch::{BatchPhase, OpenBatch};
 use crate::replica::{Replica, Timer};
 
 /// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old generation.
@@ -79,8 +79,8 @@ pub(crate) struct ProposalStart {
 
 impl Replica {
     /// Keeps the next ballot after a local batch was chosen, if a quorum has promised that ballot.
-    pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, group: &Group) {
-        let GroupPhase::Accept(proposal) = &group.phase else {
+    pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, batch: &OpenBatch) {
+        let BatchPhase::Accept(proposal) = &batch.phase else {
             return;
         };
         let voters = self.shards.get(&row.shard()).map(|held| held.voters());
@@ -100,8 +100,8 @@ impl Replica {
         if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
             // Wait for the next *step*, the handling of one event, because a step can write only one accepted value per row. Every vote
             // that counts is then written, and the simulator, which observes the writes, sees all of them.
-            if let Some(group) = self.group_mut(row) {
-                group.phase = GroupPhase::Paused;
+            if let Some(batch) = self.open_batch_mut(row) {
+                batch.phase = BatchPhase::Paused;
             }
             self.set_timer(turn.now.monotonic, Timer::Retry(row.clone()));
             return true;

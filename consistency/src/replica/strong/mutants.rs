@@ -24,7 +24,7 @@ use crate::replica::replies::context_of;
 use crate::replica::step::Turn;
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::coordinator::operation_of;
-use crate::replica::strong::group::{GroupPhase, GroupProposal};
+use crate::replica::strong::open_batch::{BatchPhase, BatchProposal};
 
 /// The changes that a mutant makes to one proposal.
 pub(super) struct ProposalMutation {
@@ -103,14 +103,14 @@ impl Replica {
         row: &Row,
         mutation: &ProposalMutation,
     ) -> bool {
-        let Some(group) = self.group_mut(row) else {
+        let Some(batch) = self.open_batch_mut(row) else {
             return false;
         };
-        let GroupPhase::Accept(proposal) = &mut group.phase else {
+        let BatchPhase::Accept(proposal) = &mut batch.phase else {
             return false;
         };
         if let Some((_, job, outcome)) = &mutation.second {
-            group.jobs.push(*job);
+            batch.jobs.push(*job);
             proposal.outcomes.push(outcome.clone());
         }
         let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::ConditionFailed { .. });
@@ -140,11 +140,11 @@ impl Replica {
 
     /// Answers forwarded batches before their value is chosen.
     pub(super) fn answer_forwarded_batches_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let group = self.group(row).cloned();
-        if let Some(group) = group
-            && let GroupPhase::Accept(proposal) = &group.phase
+        let batch = self.open_batch(row).cloned();
+        if let Some(batch) = batch
+            && let BatchPhase::Accept(proposal) = &batch.phase
         {
-            self.answer_forwarded_batches(turn, row, &group, proposal);
+            self.answer_forwarded_batches(turn, row, &batch, proposal);
         }
     }
 
@@ -153,7 +153,7 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        proposal: &GroupProposal,
+        proposal: &BatchProposal,
     ) {
         let accept = Message::Accept {
             vote: self.vote(row, 0),

@@ -13,7 +13,7 @@ use crate::mutants::Mutant;
 use crate::register::Expect;
 use crate::replica::Replica;
 use crate::replica::step::Turn;
-use crate::replica::strong::group::{Group, GroupProposal};
+use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
 use crate::unstable::{Action, Operation, Outcome};
 use crate::value::State;
 use crate::version::Stamp;
@@ -24,8 +24,8 @@ impl Replica {
         &mut self,
         turn: &mut Turn<'_>,
         row: &Row,
-        group: &Group,
-        proposal: &GroupProposal,
+        batch: &OpenBatch,
+        proposal: &BatchProposal,
     ) {
         if !self.is_regional(row.shard()) || self.rules.broken(Mutant::UnloggedLoserNotRecorded) {
             return;
@@ -35,7 +35,7 @@ impl Replica {
         };
         let found = self.clock.moment(turn.now);
         // The log ignores a write if it has a later write of the same node, so start with the last write.
-        for (operation, outcome) in group.operations.iter().zip(&proposal.outcomes).rev() {
+        for (operation, outcome) in batch.operations.iter().zip(&proposal.outcomes).rev() {
             if let Some(write) = regional_write(operation, outcome)
                 && let Some(conflict) = Conflict::between(row, &write, winner, found)
             {

@@ -1,8 +1,8 @@
 //! The coordinator's state for one row: the queue of requests, the batches in progress and the phase of each batch.
 //!
-//! A batch is a [`Group`]. It is in one of three fields of [`Coordinator`]: `group` while this node proposes it, `away`
-//! while the row's owner has it, and `back` after the owner has returned it or failed to respond. The *owner* is the
-//! node that proposes the batches of all coordinators of a contended row (`combining.rs`).
+//! An [`OpenBatch`] is in one of three fields of [`Coordinator`]: `batch` while this node proposes it, `away` while the row's owner has it,
+//! and `back` after the owner has returned it or failed to respond. The *owner* is the node that proposes the batches of all coordinators
+//! of a contended row (`combining.rs`).
 //!
 //! To *delegate* a batch is to have another region execute it, which saves a round trip (`delegation.rs`).
 
@@ -20,7 +20,7 @@ use crate::unstable::{Operation, Outcome};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;
-use crate::replica::strong::combining::ForwardedGroup;
+use crate::replica::strong::combining::ForwardedBatch;
 use crate::replica::strong::delegation::DelegationRoute;
 
 /// The running and waiting strong operations of one row.
@@ -28,13 +28,13 @@ use crate::replica::strong::delegation::DelegationRoute;
 pub(crate) struct Coordinator {
     pub(crate) queue: VecDeque<JobId>,
     /// Batches that other coordinators have forwarded, to be proposed with the next ballot.
-    pub(crate) handed: Vec<ForwardedGroup>,
+    pub(crate) handed: Vec<ForwardedBatch>,
     /// The batch that this node is proposing.
-    pub(crate) group: Option<Group>,
+    pub(crate) batch: Option<OpenBatch>,
     /// Batches that this node has forwarded to the row's owner.
-    pub(crate) away: Vec<Group>,
+    pub(crate) away: Vec<OpenBatch>,
     /// Forwarded batches that came back without a result, and need another attempt.
-    pub(crate) back: VecDeque<Group>,
+    pub(crate) back: VecDeque<OpenBatch>,
     pub(crate) attempts: u32,
     /// The number of batches that an owner has left unanswered since this node's last batch was chosen.
     pub(crate) reclaims: u32,
@@ -46,7 +46,7 @@ pub(crate) struct Coordinator {
 
 /// A batch in progress.
 #[derive(Clone, Debug)]
-pub(crate) struct Group {
+pub(crate) struct OpenBatch {
     /// The ID of the batch, which is the same in every attempt.
     pub(crate) number: u64,
     /// The position of the batch among those that this coordinator has started.
@@ -58,7 +58,7 @@ pub(crate) struct Group {
     /// Whether a barrier has voided the batch's writes (`barrier.rs`).
     pub(crate) is_void: bool,
     /// Batches of other coordinators that are proposed under the same ballot.
-    pub(crate) handed: Vec<ForwardedGroup>,
+    pub(crate) handed: Vec<ForwardedBatch>,
     /// The regions to which the batch has been delegated. Each region is tried at most once.
     pub(crate) delegates: Vec<RegionId>,
     /// The owners to which the batch has been forwarded. An owner appears once for each time that the batch was sent to it.
@@ -69,22 +69,22 @@ pub(crate) struct Group {
     /// When the current round times out.
     pub(crate) round_ends: Duration,
     pub(crate) round_trips: u8,
-    pub(crate) phase: GroupPhase,
+    pub(crate) phase: BatchPhase,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum GroupPhase {
+pub(crate) enum BatchPhase {
     /// The batch was delegated with this ballot along this route.
     Delegate(Ballot, DelegationRoute),
     /// The batch was forwarded to this owner, which proposes it with its next ballot.
     Combine(NodeId),
     Prepare(Attempt),
-    Accept(GroupProposal),
+    Accept(BatchProposal),
     Paused,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct GroupProposal {
+pub(crate) struct BatchProposal {
     pub(crate) ballot: Ballot,
     pub(crate) value: Arc<StrongValue>,
     pub(crate) outcomes: Vec<Outcome>,
@@ -108,11 +108,11 @@ impl Coordinator {
     /// batches, or if the previous batch was sent very recently. Any new batch waits if it could push the oldest batch
     /// in progress out of the value's list of recent batches, which is used for deduplication.
     pub(crate) fn is_free(&self, now: Duration) -> bool {
-        if self.group.is_some() {
+        if self.batch.is_some() {
             return false;
         }
         let stays = !(self.handed.is_empty() && self.back.is_empty());
-        let oldest = self.away.iter().map(|group| group.ordinal).min();
+        let oldest = self.away.iter().map(|batch| batch.ordinal).min();
         let near = oldest.is_none_or(|oldest| self.begun - oldest < GROUPS_KEPT_MAX as u64);
         let leaves = match self.away.len() {
             0..GROUPS_AWAY_AT_ONCE => true,
@@ -124,8 +124,8 @@ impl Coordinator {
 
     /// The lowest ID among the batches in progress.
     pub(crate) fn oldest(&self) -> Option<u64> {
-        let groups = self.group.iter().chain(&self.away).chain(&self.back);
-        groups.map(|group| group.number).min()
+        let batches = self.batch.iter().chain(&self.away).chain(&self.back);
+        batches.map(|batch| batch.number).min()
     }
 
     /// Whether any coordinator other than `node` has work waiting for the row. Local requests count too.
@@ -134,17 +134,20 @@ impl Coordinator {
     }
 
     /// Removes and returns a batch that was forwarded to the owner.
-    pub(crate) fn remove_forwarded(&mut self, which: impl Fn(&Group) -> bool) -> Option<Group> {
+    pub(crate) fn remove_forwarded(
+        &mut self,
+        which: impl Fn(&OpenBatch) -> bool,
+    ) -> Option<OpenBatch> {
         let at = self.away.iter().position(which)?;
         Some(self.away.swap_remove(at))
     }
 }
 
-impl Group {
+impl OpenBatch {
     /// Adds newly forwarded batches, to be proposed with the next ballot. Drops the batches that their coordinators have abandoned since.
-    pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedGroup>, most: usize) {
+    pub(crate) fn add_forwarded(&mut self, handed: &mut Vec<ForwardedBatch>, most: usize) {
         for mut new in handed.drain(..) {
-            let given_up = |it: &ForwardedGroup| {
+            let given_up = |it: &ForwardedBatch| {
                 it.batch.proposer == new.batch.proposer && it.batch.group < new.batch.oldest
             };
             self.handed.retain(|it| !given_up(it));
@@ -156,9 +159,9 @@ impl Group {
     }
 
     /// Finds an earlier copy of a forwarded batch among those that are proposed with this batch.
-    pub(crate) fn known(&mut self, handed: &ForwardedGroup) -> Option<&mut ForwardedGroup> {
+    pub(crate) fn known(&mut self, handed: &ForwardedBatch) -> Option<&mut ForwardedBatch> {
         let number = handed.batch.group;
-        let same = |it: &&mut ForwardedGroup| it.from == handed.from && it.batch.group == number;
+        let same = |it: &&mut ForwardedBatch| it.from == handed.from && it.batch.group == number;
         self.handed.iter_mut().find(same)
     }
 
@@ -170,7 +173,7 @@ impl Group {
     /// The ballot of the current delegation, if any.
     pub(crate) fn delegated_under(&self) -> Option<Ballot> {
         match self.phase {
-            GroupPhase::Delegate(ballot, _) => Some(ballot),
+            BatchPhase::Delegate(ballot, _) => Some(ballot),
             _ => None,
         }
     }
