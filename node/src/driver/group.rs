@@ -1,4 +1,4 @@
-//! A *group* is the unit of group commit: the writes of one atomic batch, and the replies and messages that wait until the batch is
+//! A [`CommitGroup`] is the unit of group commit: the writes of one atomic batch, and the replies and messages that wait until the batch is
 //! durable.
 //!
 //! The driver fills a group with the effects of consecutive *steps*, each of which passes one event to the replica. It then hands the group
@@ -50,7 +50,7 @@ pub(super) fn bytes_of(writes: &[Write]) -> usize {
 
 /// One atomic batch with one sync, and the outputs that wait for that sync.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(super) struct CommitGroup {
     /// Increases by one with each group of a driver.
     pub(super) number: u64,
     /// The number of the replica's *life* in which the group was produced. A disk failure ends a life (see [`Failure`]).
@@ -70,9 +70,9 @@ pub(super) struct Group {
     pub(super) failed: Option<Failure>,
 }
 
-impl Group {
-    pub(super) fn new(number: u64, life: u64) -> Group {
-        Group {
+impl CommitGroup {
+    pub(super) fn new(number: u64, life: u64) -> CommitGroup {
+        CommitGroup {
             number,
             life,
             writes: 0,
@@ -86,10 +86,10 @@ impl Group {
     }
 
     /// Creates the next, empty group, with capacity for as many outputs as this group has.
-    pub(super) fn successor(&self) -> Group {
-        Group {
+    pub(super) fn successor(&self) -> CommitGroup {
+        CommitGroup {
             outputs: Vec::with_capacity(self.outputs.len()),
-            ..Group::new(self.number + 1, self.life)
+            ..CommitGroup::new(self.number + 1, self.life)
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
             key: Bytes::from_static(b"key"),
             value: Some(vec![0; bytes].into()),
         };
-        let mut group = Group::new(1, 0);
+        let mut group = CommitGroup::new(1, 0);
         group.events = GROUP_EVENTS_MAX;
         assert!(
             !group.is_full(),

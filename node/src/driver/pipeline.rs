@@ -45,7 +45,7 @@ use hansa_consistency::unstable::{Refusal, TimeStatus};
 use self::apply::{Applier, BatchSyncs, is_small};
 use self::release::Releaser;
 use super::failure::{DiskTrouble, Failure};
-use super::group::Group;
+use super::group::CommitGroup;
 use super::mailbox::{Mail, Mailbox};
 use super::{GroupStats, Observer, PeerSender};
 use crate::limits::{GROUPS_IN_FLIGHT_MAX, SYNCS_IN_FLIGHT_MAX};
@@ -113,7 +113,7 @@ impl GroupProgress {
 
     /// Whether all groups before `open` are durable and released. A failed group is released too, possibly before the driver has
     /// read the failure from its mailbox.
-    pub(super) fn has_completed_before(&self, open: &Group) -> bool {
+    pub(super) fn has_completed_before(&self, open: &CommitGroup) -> bool {
         // Read `released` first, because a failure is recorded before its group is released.
         self.released.load(Ordering::Acquire) + 1 == open.number
             && self.failure_of(open.life).is_none()
@@ -148,7 +148,7 @@ pub(super) struct Pipeline {
 
 /// A group that has left the apply stage.
 struct AppliedGroup {
-    group: Group,
+    group: CommitGroup,
     /// The snapshot for the positions that change streams may read (`tips.rs`). It ends with the group's batch, so all of it is durable
     /// when the group is released.
     view: Option<Result<Arc<dyn View>, Refusal>>,
@@ -183,7 +183,7 @@ struct Stages {
 }
 
 struct Queues {
-    to_apply: VecDeque<Group>,
+    to_apply: VecDeque<CommitGroup>,
     is_applying: bool,
     /// [`Applier::is_chain_open`], as of the last applied group.
     is_chain_open: bool,
@@ -203,13 +203,13 @@ impl Queues {
     /// Whether a thread can apply the next group. Groups wait while too many others wait for the release stage, which bounds the memory
     /// if that stage hangs.
     fn can_apply(&self) -> bool {
-        let may_start = |group: &Group| self.syncing.is_empty() || self.can_overlap(group);
+        let may_start = |group: &CommitGroup| self.syncing.is_empty() || self.can_overlap(group);
         !self.is_applying
             && self.to_apply.front().is_some_and(may_start)
             && self.to_release.len() <= GROUPS_IN_FLIGHT_MAX
     }
 
-    fn can_overlap(&self, group: &Group) -> bool {
+    fn can_overlap(&self, group: &CommitGroup) -> bool {
         self.is_chain_open && self.syncing.len() < SYNCS_IN_FLIGHT_MAX && is_small(group)
     }
 }
@@ -255,13 +255,13 @@ impl Pipeline {
     }
 
     /// Whether a group would start now, although earlier groups are being synced. If that changes, [`Mailbox::report_commit`] is called.
-    pub(super) fn can_overlap(&self, group: &Group) -> bool {
+    pub(super) fn can_overlap(&self, group: &CommitGroup) -> bool {
         let queues = lock(&self.stages.queues);
         !queues.is_applying && queues.to_apply.is_empty() && queues.can_overlap(group)
     }
 
     /// Queues a group without blocking. Returns the group as an error if the threads have ended early.
-    pub(super) fn hand_over(&self, group: Group) -> Result<(), Box<Group>> {
+    pub(super) fn hand_over(&self, group: CommitGroup) -> Result<(), Box<CommitGroup>> {
         let mut queues = lock(&self.stages.queues);
         if self.stages.shared.progress.is_broken() {
             return Err(Box::new(group));
@@ -374,7 +374,7 @@ impl Stages {
 
     /// Applies a group, and syncs the store. Like the other syncs, it returns with the queues locked, so that this thread releases the
     /// groups that it has committed.
-    fn apply_and_sync(&self, group: Group, durable: Option<u64>) -> MutexGuard<'_, Queues> {
+    fn apply_and_sync(&self, group: CommitGroup, durable: Option<u64>) -> MutexGuard<'_, Queues> {
         let id = GroupId {
             number: group.number,
             life: group.life,
@@ -517,7 +517,7 @@ impl Stages {
 }
 
 /// Whether the outputs of a group wait for the sequence file.
-fn needs_file(shared: &PipelineShared, group: &Group) -> bool {
+fn needs_file(shared: &PipelineShared, group: &CommitGroup) -> bool {
     group.sequence.needs_file() && !shared.rules.broken(DiskMutant::SequenceNotSynced)
 }
 

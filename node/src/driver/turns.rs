@@ -30,7 +30,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::barriers::{BarrierQuery, listed_unique_indexes};
 use super::failure::{DiskTrouble, Failure, OpenRequest};
-use super::group::{Group, Output, carries_writes};
+use super::group::{CommitGroup, Output, carries_writes};
 use super::mailbox::{Mail, ReplySender};
 use super::pipeline::{Pipeline, PipelineShared};
 use super::prefetch::{Prefetch, Ticket, Work};
@@ -86,7 +86,7 @@ pub(super) struct Turns {
     /// The bytes of mailbox capacity to free at the end of this turn, for the peer messages that were handled in it.
     freed_room: usize,
     /// The group that collects the effects of new steps.
-    open: Group,
+    open: CommitGroup,
     /// The requests that have a waiting caller and no outcome yet.
     waiting: BTreeMap<OpId, OpenRequest>,
     listeners: Listeners,
@@ -142,7 +142,7 @@ impl Turns {
             tasks: Vec::new(),
             flushes: VecDeque::new(),
             freed_room: 0,
-            open: Group::new(1, 0),
+            open: CommitGroup::new(1, 0),
             waiting: BTreeMap::new(),
             listeners: Listeners::default(),
             is_listening: false,
@@ -569,7 +569,7 @@ impl Turns {
 
     /// Completes the open group with the replica's bookkeeping (its log positions and store sequence), and opens the next group. Every
     /// group that goes to the pipeline must come from here, because a batch without its bookkeeping corrupts the store.
-    fn close_group(&mut self) -> Group {
+    fn close_group(&mut self) -> CommitGroup {
         if let Some(replica) = &mut self.replica {
             let store = Overlay::new(&*self.shared.store, &self.pending);
             replica.handle(now(), Event::EndBatch, &store, &mut self.effects);
@@ -706,7 +706,7 @@ impl Turns {
             return;
         }
         let leaked = self.shared.progress.leaked.load(Ordering::Acquire);
-        let next = Group::new(self.open.number, self.open.life + 1);
+        let next = CommitGroup::new(self.open.number, self.open.life + 1);
         std::mem::replace(&mut self.open, next).fail(&failure, leaked);
         for (_, open) in std::mem::take(&mut self.waiting) {
             open.fail(&failure, leaked);

@@ -10,7 +10,7 @@ use hansa_consistency::unstable::{Reason, Refusal};
 use super::{AppliedGroup, PipelineShared, file_failure, needs_file, store_failure};
 use crate::driver::GroupStats;
 use crate::driver::failure::Failure;
-use crate::driver::group::{Group, Output, bytes_of};
+use crate::driver::group::{CommitGroup, Output, bytes_of};
 use crate::limits::{OVERLAP_EVENTS_MAX, OVERLAP_GROUPS_AFTER_VOTE};
 use crate::lock::lock;
 use crate::mutant::DiskMutant;
@@ -39,7 +39,7 @@ pub(super) struct Applier {
 }
 
 /// Whether a group is small enough to overlap with other groups.
-pub(super) fn is_small(group: &Group) -> bool {
+pub(super) fn is_small(group: &CommitGroup) -> bool {
     group.events <= OVERLAP_EVENTS_MAX && !group.is_full()
 }
 
@@ -65,7 +65,7 @@ impl Applier {
     /// It is `None` if the group continues a chain.
     pub(super) fn apply(
         &mut self,
-        mut group: Group,
+        mut group: CommitGroup,
         durable: Option<u64>,
     ) -> (AppliedGroup, Option<BatchSyncs>) {
         group.failed = self.shared.progress.failure_of(group.life);
@@ -155,7 +155,7 @@ impl Applier {
     }
 
     /// The store sequence and the copy of the batch that has just been applied.
-    fn copy_of(&self, group: &Group) -> Option<(u64, Bytes)> {
+    fn copy_of(&self, group: &CommitGroup) -> Option<(u64, Bytes)> {
         let sequence = group.sequence.sequence()?;
         let record = self.shared.store.redo_record(self.record_bytes_max?)?;
         Some((sequence, record))

@@ -8,7 +8,7 @@ use hansa_consistency::unstable::Message;
 
 use super::peers::{PEER, from_peer};
 use super::*;
-use crate::driver::group::Group;
+use crate::driver::group::CommitGroup;
 
 /// Reports the thread on which each commit and each send runs. Each send then blocks until the test sends a permit or drops the sender of
 /// permits.
@@ -56,8 +56,8 @@ pub(super) fn shared(
 }
 
 /// A group with one write, and one message that carries the group's number.
-pub(super) fn numbered_group(number: u64) -> Group {
-    let mut group = Group::new(number, 0);
+pub(super) fn numbered_group(number: u64) -> CommitGroup {
+    let mut group = CommitGroup::new(number, 0);
     group.batch = Some(Arc::new(vec![Write {
         family: Family::Data,
         key: Bytes::from_static(b"key"),
@@ -125,11 +125,11 @@ fn a_failed_group_does_not_count_as_completed() {
         pipeline.finish();
         let progress = &around.progress;
         assert_eq!(
-            progress.has_completed_before(&Group::new(2, 0)),
+            progress.has_completed_before(&CommitGroup::new(2, 0)),
             is_completed
         );
         assert!(
-            progress.has_completed_before(&Group::new(2, 1)),
+            progress.has_completed_before(&CommitGroup::new(2, 1)),
             "after a recovery"
         );
     }

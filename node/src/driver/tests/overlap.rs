@@ -6,7 +6,7 @@ use hansa_test_support::wait_until;
 
 use super::groups::{numbered_group, shared};
 use super::*;
-use crate::driver::group::Group;
+use crate::driver::group::CommitGroup;
 use crate::limits::{OVERLAP_EVENTS_MAX, SYNCS_IN_FLIGHT_MAX};
 use crate::mutant::{DiskMutant, holds_unless};
 
@@ -40,7 +40,7 @@ struct SlowDisk {
     file_syncs: mpsc::Receiver<()>,
 }
 
-fn group(number: u64, has_votes: bool) -> Group {
+fn group(number: u64, has_votes: bool) -> CommitGroup {
     let mut group = numbered_group(number);
     group.sequence.advance(number, has_votes, Rules::default());
     group
@@ -74,7 +74,7 @@ impl SlowDisk {
     }
 
     /// Hands over a group, and waits until its sync of the store has begun.
-    fn begin(&self, pipeline: &Pipeline, group: Group) -> HeldSync {
+    fn begin(&self, pipeline: &Pipeline, group: CommitGroup) -> HeldSync {
         pipeline.hand_over(group).unwrap();
         self.begun.recv_timeout(PATIENCE).unwrap()
     }
