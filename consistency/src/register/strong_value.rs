@@ -79,14 +79,24 @@ struct Groups {
     /// When the last batch took effect. Batch numbers are clock values too, and this time is never below the number of an applied batch. It
     /// never decreases.
     hlc: Hlc,
-    groups: Vec<Group>,
+    groups: Vec<AppliedBatch>,
 }
 
 /// The number of a batch and the outcomes of its operations.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Group {
+#[derive(Clone, PartialEq, Eq)]
+struct AppliedBatch {
     number: u64,
     outcomes: Vec<operation::Outcome>,
+}
+
+/// The simulator hashes this output into its traces, so a different name would change them.
+impl std::fmt::Debug for AppliedBatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Group")
+            .field("number", &self.number)
+            .field("outcomes", &self.outcomes)
+            .finish()
+    }
 }
 
 /// The context in which batches are applied.
@@ -262,13 +272,13 @@ pub(crate) fn put_each<'a, T: Encode + 'a>(
     }
 }
 
-impl Encode for Group {
+impl Encode for AppliedBatch {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.number);
         put_each(out, self.outcomes.iter());
     }
-    fn decode(input: &mut Decoder) -> Decoded<Group> {
-        Ok(Group {
+    fn decode(input: &mut Decoder) -> Decoded<AppliedBatch> {
+        Ok(AppliedBatch {
             number: input.number("group")?,
             outcomes: input.list("outcomes")?,
         })
@@ -317,7 +327,7 @@ impl Encode for StrongValue {
 }
 
 #[cfg(test)]
-crate::codec::round_trip::round_trip_tests!(Group, Groups, StrongValue);
+crate::codec::round_trip::round_trip_tests!(AppliedBatch, Groups, StrongValue);
 
 #[cfg(test)]
 mod tests;

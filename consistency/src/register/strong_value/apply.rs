@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::request_ids::Remembered;
-use super::{Group, Place, SINGLE_USE_SEQ, StrongValue, expiring};
+use super::{AppliedBatch, Place, SINGLE_USE_SEQ, StrongValue, expiring};
 use crate::clock::Hlc;
 use crate::codec::Decoded;
 use crate::limits::{DELETED_MS, GROUPS_KEPT_MAX};
@@ -32,7 +32,7 @@ impl StrongValue {
     pub fn apply_batch(&mut self, batch: &Batch, first: u16, place: Place) -> Vec<Outcome> {
         let operations = &batch.operations;
         if let Some(known) = self.groups.get(&batch.proposer) {
-            let same = |group: &&Group| group.number == batch.group;
+            let same = |it: &&AppliedBatch| it.number == batch.group;
             if let Some(group) = known.groups.iter().find(same)
                 && !place.rules.broken(Mutant::NoDedup)
             {
@@ -375,7 +375,7 @@ impl StrongValue {
             "a batch that its proposer has abandoned is not applied"
         );
         known.hlc = known.hlc.max(place.hlc).max(Hlc(batch.group));
-        known.groups.push(Group {
+        known.groups.push(AppliedBatch {
             number: batch.group,
             outcomes,
         });
