@@ -29,7 +29,7 @@ use crate::version::Stamp;
 pub(super) const PAGE_ROWS_MAX: usize = 10_000;
 
 /// The checked writes of one log entry at the site.
-struct Group {
+struct CheckedEntry {
     ttl: Option<Duration>,
     writes: Vec<(Row, Write)>,
 }
@@ -90,14 +90,14 @@ fn pins_of(versions: &BTreeMap<Row, HubVersion>) -> Pins {
 
 /// Removes the writes to registers that a restore has brought back, or that the hub has written since. A merge would show up in change
 /// streams, and with a pinned version it could win.
-fn omit_known_writes(groups: &mut Vec<Group>, versions: &BTreeMap<Row, HubVersion>) {
-    for group in groups.iter_mut() {
-        group.writes.retain(|(row, write)| match write {
+fn omit_known_writes(entries: &mut Vec<CheckedEntry>, versions: &BTreeMap<Row, HubVersion>) {
+    for entry in entries.iter_mut() {
+        entry.writes.retain(|(row, write)| match write {
             Write::Register(hlc, _) => versions[row].hlc < *hlc,
             Write::Counter(_) => true,
         });
     }
-    groups.retain(|it| !it.writes.is_empty());
+    entries.retain(|it| !it.writes.is_empty());
 }
 
 /// Applies a page. Returns when it was first applied, or 0 if that is not recorded.
@@ -121,15 +121,15 @@ pub async fn apply_page<H: HubHost>(
         .map(|id| Counters { id, is_successor });
     let mut read = host.read_record().await?;
     if rules.broken(Mutant::SiteGrantCheckedFirst) {
-        checked_groups(host, page)?;
+        checked_entries(host, page)?;
     }
     let skips_repeats = !rules.broken(Mutant::SiteRepeatMerged);
     let is_done = read.0.has_applied(page) || rules.broken(Mutant::SiteClaimCountsAsApplied);
     if read.0.claimed_by(request, counters, rules)?.is_none() && is_done && skips_repeats {
         return Ok(read.0.applied_ms(page));
     }
-    let mut groups = checked_groups(host, page)?;
-    let versions = read_hub_versions(host, &groups).await?;
+    let mut entries = checked_entries(host, page)?;
+    let versions = read_hub_versions(host, &entries).await?;
     let mut rows = pins_of(&versions);
     if rules.broken(Mutant::SiteClaimPinsNothing) {
         rows.clear();
@@ -141,7 +141,7 @@ pub async fn apply_page<H: HubHost>(
         rows,
         rules,
     };
-    if !groups.is_empty() {
+    if !entries.is_empty() {
         let pin_claims = read.0.pin_claims();
         let claim = |record: &UploadRecord| record.claim_and_pin(&upload, pin_claims);
         if !rules.broken(Mutant::SitePageNotClaimed) {
@@ -154,9 +154,9 @@ pub async fn apply_page<H: HubHost>(
             return Ok(read.0.applied_ms(page));
         }
         if page.is_resent {
-            omit_known_writes(&mut groups, &versions);
+            omit_known_writes(&mut entries, &versions);
         }
-        let states = states_of(host, request, groups, &versions, &read.0);
+        let states = states_of(host, request, entries, &versions, &read.0);
         host.merge(states).await.map_err(H::partly_applied)?;
     }
     let pin_claims = read.0.pin_claims();
@@ -179,14 +179,14 @@ pub async fn apply_page<H: HubHost>(
 /// Reads the hub's versions of the registers that a page writes.
 async fn read_hub_versions<H: HubHost>(
     host: &H,
-    groups: &[Group],
+    entries: &[CheckedEntry],
 ) -> Result<BTreeMap<Row, HubVersion>, H::Error> {
     // The read is strong, because a write with the strong version of a lagging replica would lose to older writes, even the site's own.
     let level = match host.rules().broken(Mutant::SiteVersionReadWeakly) {
         true => Level::Eventual,
         false => Level::Strong,
     };
-    host.read_versions(registers_of(groups), level)
+    host.read_versions(registers_of(entries), level)
         .await
         .map_err(H::partly_applied)
 }
@@ -196,7 +196,7 @@ fn invalid_key(error: KeyError) -> Fault {
 }
 
 /// Checks the page's timestamp, and the permission, type and size of every row.
-fn checked_groups<H: HubHost>(host: &H, page: &Page) -> Result<Vec<Group>, H::Error> {
+fn checked_entries<H: HubHost>(host: &H, page: &Page) -> Result<Vec<CheckedEntry>, H::Error> {
     let invalid = |what: &str| -> H::Error {
         Fault::invalid("page", format!("{what}; nothing was applied")).into()
     };
@@ -219,7 +219,7 @@ fn checked_groups<H: HubHost>(host: &H, page: &Page) -> Result<Vec<Group>, H::Er
     if page.hlc == 0 && !page.rows.is_empty() {
         return Err(invalid("the page has no timestamp"));
     }
-    let (mut hlc, mut groups) = (page.hlc, Vec::new());
+    let (mut hlc, mut entries) = (page.hlc, Vec::new());
     for rows in atomic_groups(&page.rows) {
         let target = host.placement(&page.keyspace, &rows[0].key)?;
         let (mut writes, mut distinct, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
@@ -254,25 +254,25 @@ fn checked_groups<H: HubHost>(host: &H, page: &Page) -> Result<Vec<Group>, H::Er
             writes.push((row, write));
             hlc += 1;
         }
-        groups.push(Group {
+        entries.push(CheckedEntry {
             ttl: target.ttl,
             writes,
         });
     }
-    Ok(groups)
+    Ok(entries)
 }
 
-fn registers_of(groups: &[Group]) -> BTreeSet<Row> {
-    let writes = groups.iter().flat_map(|it| &it.writes);
+fn registers_of(entries: &[CheckedEntry]) -> BTreeSet<Row> {
+    let writes = entries.iter().flat_map(|it| &it.writes);
     let registers = writes.filter(|it| matches!(it.1, Write::Register(..)));
     registers.map(|it| it.0.clone()).collect()
 }
 
-/// The states to merge for each group. `record` is the result of the request's claim.
+/// The states to merge for each entry. `record` is the result of the request's claim.
 fn states_of(
     host: &impl HubHost,
     request: &UploadRequest,
-    groups: Vec<Group>,
+    entries: Vec<CheckedEntry>,
     versions: &BTreeMap<Row, HubVersion>,
     record: &UploadRecord,
 ) -> Vec<Vec<(Row, State)>> {
@@ -282,9 +282,9 @@ fn states_of(
         false => request.site_id,
     };
     let writer = SiteWriter::new(&request.name, site_id, request.page.instance);
-    let states = |group: Group| {
+    let states = |entry: CheckedEntry| {
         let mut states = Vec::new();
-        for (row, write) in group.writes {
+        for (row, write) in entry.writes {
             let state = match write {
                 Write::Counter(totals) => writer.counter(totals),
                 Write::Register(hlc, value) => {
@@ -301,14 +301,14 @@ fn states_of(
                         true => host.hlc(),
                         false => hlc,
                     };
-                    writer.register(version, hlc, value, group.ttl)
+                    writer.register(version, hlc, value, entry.ttl)
                 }
             };
             states.push((row, state));
         }
         states
     };
-    groups.into_iter().map(states).collect()
+    entries.into_iter().map(states).collect()
 }
 
 #[cfg(test)]
