@@ -6,7 +6,7 @@
 //! before them are durable. `unstable/durability.rs` has the exact rules.
 //!
 //! A step first runs the timers that are due, and then handles its event. It collects its writes and messages in a
-//! `Turn`, and its reads see its own writes. At the end, it emits all writes as one atomic batch, followed by the
+//! `Step`, and its reads see its own writes. At the end, it emits all writes as one atomic batch, followed by the
 //! messages and replies. Work that needs several steps, such as a request that waits for a peer, is kept in memory and
 //! resumed by a later message or timer.
 //!
@@ -40,7 +40,7 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
-//! | `step.rs` | `Turn`: the writes and effects of the current step |
+//! | `step.rs` | `Step`: the writes and effects of the current step |
 //! | `step/writes.rs` | The sorted writes of the current step |
 //! | `bookkeeping.rs` | Storing log positions and the count of writing steps once per batch |
 //! | `internal_events.rs` | Notifications from lower to higher subsystems |
@@ -136,7 +136,7 @@ use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
 pub(crate) use step::damaged;
-use step::{Turn, TurnBuffers};
+use step::{Step, StepBuffers};
 
 /// The settings with which a replica is opened.
 #[derive(Clone, Debug)]
@@ -261,7 +261,7 @@ pub struct Replica {
     timers: BTreeSet<(Duration, Timer)>,
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
-    buffers: TurnBuffers,
+    buffers: StepBuffers,
     /// Whether a caller of the legacy API ends each batch itself. Only the `legacy` module uses this.
     pub(crate) caller_ends_batches: bool,
 
@@ -338,7 +338,7 @@ impl Replica {
             timers: BTreeSet::new(),
             woken_for: None,
             damage: None,
-            buffers: TurnBuffers::default(),
+            buffers: StepBuffers::default(),
             caller_ends_batches: false,
         };
         Ok(replica.restored(reader)?)
@@ -386,25 +386,25 @@ impl Replica {
     }
 
     /// Sends a message to a peer or to this node itself, after the writes of this step.
-    fn send(&mut self, turn: &mut Turn<'_>, to: NodeId, message: Message) {
-        let mut envelope = self.envelope(turn, message);
+    fn send(&mut self, step: &mut Step<'_>, to: NodeId, message: Message) {
+        let mut envelope = self.envelope(step, message);
         if self.is_witness(to) {
-            envelope.store_sequence = self.current_sequence(turn);
+            envelope.store_sequence = self.current_sequence(step);
         }
-        turn.push_effect(Effect::Send { to, envelope });
+        step.push_effect(Effect::Send { to, envelope });
     }
 
-    fn envelope(&mut self, turn: &Turn<'_>, message: Message) -> Envelope {
+    fn envelope(&mut self, step: &Step<'_>, message: Message) -> Envelope {
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         Envelope {
             cluster: self.topology.cluster,
             from: self.me.node,
             start: self.me.start,
             incarnation: self.me.incarnation,
-            store_sequence: self.reported_sequence(turn),
+            store_sequence: self.reported_sequence(step),
             configuration: self.version(),
-            hlc: self.clock.read(turn.now),
-            clocks: is_heartbeat.then(|| self.time.clock_report(turn.now.monotonic)),
+            hlc: self.clock.read(step.now),
+            clocks: is_heartbeat.then(|| self.time.clock_report(step.now.monotonic)),
             marks_weak_writes: is_heartbeat && self.allows(Capability::WeakWriteMarks),
             also: Vec::new(),
             message,
@@ -413,9 +413,9 @@ impl Replica {
 
     /// Returns a ballot that is higher than any ballot that this node has seen or used. Also skips the next clock value, so that the
     /// proposer can reserve it as its next ballot. Ballots are clock values, and the clock never repeats a value, even after a restart.
-    fn fresh_ballot(&mut self, turn: &Turn<'_>) -> Ballot {
-        let n = self.clock.tick(turn.now).0;
-        self.clock.tick(turn.now);
+    fn fresh_ballot(&mut self, step: &Step<'_>) -> Ballot {
+        let n = self.clock.tick(step.now).0;
+        self.clock.tick(step.now);
         Ballot {
             n,
             origin: self.own_proposer(),

@@ -1,8 +1,8 @@
 //! Compares a replica's state in memory with its store.
 //!
-//! Each *step*, the handling of one event, must store everything that a restart needs in the same batch as the change itself. If it does
-//! not, the bug shows only when the node crashes before the next write of that record. The audit finds such a bug without a crash. It reads
-//! all metadata and all slots (the acceptor state of each row), so only tests call it.
+//! Each step must store everything that a restart needs in the same batch as the change itself. If it does not, the bug shows only when the
+//! node crashes before the next write of that record. The audit finds such a bug without a crash. It reads all metadata and all slots (the
+//! acceptor state of each row), so only tests call it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

@@ -4,8 +4,8 @@
 //! They must be in the same atomic batch as the entries and rows that they describe. Only their last values matter, and
 //! no step reads them. They are therefore written once, when the caller ends the batch.
 //!
-//! A *step* is the replica's handling of one event. The caller stores the writes of several steps as one *batch*. An *origin* identifies
-//! the only writer of a log: a node ID plus a random *incarnation* number.
+//! The caller stores the writes of several steps as one *batch*. An *origin* identifies the only writer of a log: a node ID plus a random
+//! *incarnation* number.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::version::Origin;
 
 use super::Replica;
 use super::shard::LogStates;
-use super::step::Turn;
+use super::step::Step;
 
 /// The records that are out of date in the store.
 #[derive(Debug, Default)]
@@ -48,22 +48,22 @@ impl Replica {
     }
 
     /// Marks the records as out of date, at the end of a step that has written something or changed a log position.
-    pub(crate) fn note_bookkeeping(&mut self, turn: &mut Turn<'_>) {
-        for (shard, origin) in turn.take_moved() {
+    pub(crate) fn note_bookkeeping(&mut self, step: &mut Step<'_>) {
+        for (shard, origin) in step.take_moved() {
             let first = *layout::shards_with(shard).start();
             self.bookkeeping.log_positions.insert((first, origin));
         }
         self.bookkeeping.store_sequence = true;
         // If the step has changed only log positions, write the records now. A step without writes would look like a read, and its effects
         // would be released without waiting for a sync.
-        if !turn.has_written() {
-            self.write_bookkeeping(|write| turn.write(write));
+        if !step.has_written() {
+            self.write_bookkeeping(|write| step.write(write));
         }
     }
 
     /// Writes the out-of-date records now. Call this before removing the in-memory state that they describe.
-    pub(crate) fn store_deferred_bookkeeping(&mut self, turn: &mut Turn<'_>) {
-        self.write_bookkeeping(|write| turn.write(write));
+    pub(crate) fn store_deferred_bookkeeping(&mut self, step: &mut Step<'_>) {
+        self.write_bookkeeping(|write| step.write(write));
     }
 
     fn write_bookkeeping(&mut self, mut write: impl FnMut(Write)) {

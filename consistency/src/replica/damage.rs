@@ -8,13 +8,13 @@ use crate::port::{Damaged, Family};
 use crate::unstable::{Reason, Refusal};
 
 use super::Replica;
-use super::step::Turn;
+use super::step::Step;
 
 impl Replica {
     /// Handles a damaged record, and returns the error for the client. A row is repaired from a peer. Any other damage stops
     /// this node from voting.
-    pub(crate) fn handle_damage(&mut self, turn: &mut Turn<'_>, damage: Damaged) -> Refusal {
-        turn.note(Note::DamageMet);
+    pub(crate) fn handle_damage(&mut self, step: &mut Step<'_>, damage: Damaged) -> Refusal {
+        step.note(Note::DamageMet);
         let is_entry = damage.family == Family::Data && is_index_entry(&damage.key);
         let help = match damage.family {
             _ if is_entry => "this node rebuilds the index automatically",
@@ -23,11 +23,11 @@ impl Replica {
         };
         let message = format!("{damage}; try another node ({help})");
         match damage.family {
-            _ if is_entry => self.indexes.drop_damaged_entry(turn, &damage.key),
+            _ if is_entry => self.indexes.drop_damaged_entry(step, &damage.key),
             Family::Data => self
                 .maintenance
                 .remember_damaged(&damage.key, self.batches.caps.damaged_rows),
-            _ => self.membership.lose_vote(turn),
+            _ => self.membership.lose_vote(step),
         }
         if !is_entry {
             self.damage = Some(damage);
@@ -37,8 +37,8 @@ impl Replica {
 
     /// Puts this node into the `lost` state, in which it does not vote and recovers its data from peers. Does nothing if that recovery is
     /// already running.
-    pub(crate) fn lose_data(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn lose_data(&mut self, step: &mut Step<'_>) {
         let last_ping = self.sessions.newest_ping();
-        self.membership.lose(turn, self.shards.keys(), last_ping);
+        self.membership.lose(step, self.shards.keys(), last_ping);
     }
 }

@@ -40,7 +40,7 @@ use crate::port::{Damaged, Reader};
 use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
 
 use super::internal_events::InternalEvent;
-use super::step::Turn;
+use super::step::Step;
 use super::{Replica, Timer};
 
 pub(super) use index_queries::IndexQueries;
@@ -110,40 +110,40 @@ impl Replica {
         tasks: Option<&mut Vec<BackgroundTask>>,
     ) {
         let (now, has_jumped) = self.time_of(now, &event);
-        let mut turn = Turn::new(now, reader);
-        turn.reuse(std::mem::take(&mut self.buffers));
+        let mut step = Step::new(now, reader);
+        step.reuse(std::mem::take(&mut self.buffers));
         if has_jumped {
-            self.announce_time(&mut turn);
+            self.announce_time(&mut step);
         }
         if let Event::Task(task) = &event {
-            self.on_timer(&mut turn, Timer::Task(task.0.clone()));
+            self.on_timer(&mut step, Timer::Task(task.0.clone()));
         }
-        self.run_timers(&mut turn, tasks);
+        self.run_timers(&mut step, tasks);
         match event {
-            Event::Started => self.on_started(&mut turn),
-            Event::Request { id, request } => self.on_request(&mut turn, id, request),
+            Event::Started => self.on_started(&mut step),
+            Event::Request { id, request } => self.on_request(&mut step, id, request),
             Event::Cancelled { id } => self.on_cancelled(id),
-            Event::Received(envelope) => self.on_received(&mut turn, envelope),
-            Event::LinkUp(node) => self.on_link_up(&mut turn, node),
-            Event::LinkDown(node) => self.on_link_down(&mut turn, node),
+            Event::Received(envelope) => self.on_received(&mut step, envelope),
+            Event::LinkUp(node) => self.on_link_up(&mut step, node),
+            Event::LinkDown(node) => self.on_link_down(&mut step, node),
             Event::Tick | Event::Task(_) | Event::ConfirmTime(_) => {}
-            Event::Repair { mend } => self.on_repair_wanted(&mut turn, mend),
-            Event::Listening(listens) => self.on_listening(&mut turn, listens),
-            Event::Evict(region) => self.on_evict(&mut turn, region),
-            Event::Indexes(list) => self.adopt_indexes(&mut turn, &list),
+            Event::Repair { mend } => self.on_repair_wanted(&mut step, mend),
+            Event::Listening(listens) => self.on_listening(&mut step, listens),
+            Event::Evict(region) => self.on_evict(&mut step, region),
+            Event::Indexes(list) => self.adopt_indexes(&mut step, &list),
             Event::RowsChecked { keyspace, last } => {
-                self.on_rows_checked(&mut turn, keyspace, last)
+                self.on_rows_checked(&mut step, keyspace, last)
             }
             Event::DamagedIndexEntry(key) if is_index_entry(&key) => {
-                self.indexes.drop_damaged_entry(&mut turn, &key)
+                self.indexes.drop_damaged_entry(&mut step, &key)
             }
             Event::DamagedIndexEntry(_) => {}
-            Event::LateMerged => self.on_late_merged(&mut turn),
-            Event::Format(format) => self.on_format(&mut turn, format),
-            Event::Propose(proposal) => self.on_propose(&mut turn, proposal),
-            Event::Configuration(chosen) => self.learn_configuration(&mut turn, &chosen),
+            Event::LateMerged => self.on_late_merged(&mut step),
+            Event::Format(format) => self.on_format(&mut step, format),
+            Event::Propose(proposal) => self.on_propose(&mut step, proposal),
+            Event::Configuration(chosen) => self.learn_configuration(&mut step, &chosen),
             Event::AdoptEpoch { shard, epoch } => {
-                self.adopt_epoch(&mut turn, shard, epoch);
+                self.adopt_epoch(&mut step, shard, epoch);
             }
             Event::EndBatch
             | Event::BeginShutdown
@@ -151,36 +151,36 @@ impl Replica {
             | Event::DamagedRow(_)
             | Event::Resize(_) => {}
         }
-        self.process_internal_events(&mut turn);
+        self.process_internal_events(&mut step);
         let first = effects.len();
-        self.finish_turn(turn, effects);
+        self.finish_step(step, effects);
         self.stamp_dependencies(&mut effects[first..]);
     }
 
     /// Adds the writes that every step needs, and emits the step's effects.
-    fn finish_turn(&mut self, mut turn: Turn<'_>, effects: &mut Vec<Effect>) {
-        self.tally.count_later(turn.moved());
+    fn finish_step(&mut self, mut step: Step<'_>, effects: &mut Vec<Effect>) {
+        self.tally.count_later(step.moved());
         // Make the first step on a new store always write. An empty store then proves data loss if peers have heard from this node before.
         let begins = self.store_sequence == 0;
         let may_issue =
-            turn.has_written() || turn.has_effects() || begins || self.sessions.listens();
-        self.store_time(&mut turn, may_issue);
-        if turn.has_written() {
-            self.store_closed_timestamps(&mut turn);
+            step.has_written() || step.has_effects() || begins || self.sessions.listens();
+        self.store_time(&mut step, may_issue);
+        if step.has_written() {
+            self.store_closed_timestamps(&mut step);
             self.store_sequence += 1;
-            self.note_bookkeeping(&mut turn);
+            self.note_bookkeeping(&mut step);
         }
         let next = self.timers.first().map(|(at, _)| *at);
         if next != self.woken_for {
             self.woken_for = next;
             if let Some(at) = next {
-                turn.push_effect(Effect::Wake(at));
+                step.push_effect(Effect::Wake(at));
             }
         }
-        self.buffers = turn.finish(self.store_sequence, effects);
+        self.buffers = step.finish(self.store_sequence, effects);
     }
 
-    fn on_received(&mut self, turn: &mut Turn<'_>, mut envelope: Envelope) {
+    fn on_received(&mut self, step: &mut Step<'_>, mut envelope: Envelope) {
         let Envelope {
             from,
             hlc,
@@ -190,34 +190,34 @@ impl Replica {
         if from == self.me.node {
             // Ignore messages that this node sent to itself before a restart or in an earlier rebalancing stage.
             if envelope.start == self.me.start && envelope.configuration >= self.moves().since {
-                self.on_message(turn, from, hlc, envelope.message);
+                self.on_message(step, from, hlc, envelope.message);
             }
             return;
         }
-        if self.on_rolled_back_peer(turn, &envelope) || !self.admit_envelope(turn, &envelope) {
+        if self.on_rolled_back_peer(step, &envelope) || !self.admit_envelope(step, &envelope) {
             return;
         }
         if let Message::ClockRefused { ahead_ms: _ } = message {
-            self.dispute_clock(turn, from);
+            self.dispute_clock(step, from);
             return;
         }
         if let Err(ahead) = self.merge_clock(hlc) {
-            if self.time.is_unsure(turn.now.monotonic) {
+            if self.time.is_unsure(step.now.monotonic) {
                 // The local clock may be wrong, rather than the sender's, so drop the message without reporting a clock error. The next
                 // clock reports from peers will show which clock is wrong.
                 return;
             }
-            turn.note(Note::ClockRefused);
-            self.dispute_clock(turn, from);
+            step.note(Note::ClockRefused);
+            self.dispute_clock(step, from);
             let ahead_ms = ahead.ahead_ms;
-            self.send(turn, from, Message::ClockRefused { ahead_ms });
+            self.send(step, from, Message::ClockRefused { ahead_ms });
             return;
         }
         if self.is_refused(from, &envelope.message) {
-            turn.note(Note::Fenced);
+            step.note(Note::Fenced);
             return;
         }
-        if !self.admit_version(turn, &envelope) || self.reject_outdated_proposal(turn, &envelope) {
+        if !self.admit_version(step, &envelope) || self.reject_outdated_proposal(step, &envelope) {
             return;
         }
         if let Some(peer) = self.peers.get_mut(&from) {
@@ -229,180 +229,180 @@ impl Replica {
             // The sender has admitted the request under its own configuration.
             request.catalog = envelope.configuration;
         }
-        self.relay_to_neighbours(turn, &envelope);
-        self.on_message(turn, from, hlc, envelope.message);
+        self.relay_to_neighbours(step, &envelope);
+        self.on_message(step, from, hlc, envelope.message);
     }
 
-    fn on_message(&mut self, turn: &mut Turn<'_>, from: NodeId, hlc: Hlc, message: Message) {
+    fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, hlc: Hlc, message: Message) {
         match message {
-            Message::Heartbeat(heartbeat) => self.on_heartbeat(turn, from, hlc, &heartbeat),
+            Message::Heartbeat(heartbeat) => self.on_heartbeat(step, from, hlc, &heartbeat),
             Message::Progress(progress) => self.on_progress(from, progress),
-            Message::Append(append) => self.on_append(turn, from, append),
+            Message::Append(append) => self.on_append(step, from, append),
             Message::Committed { .. } | Message::Acknowledge { .. } => {
-                self.on_log_progress(turn, from, &message);
+                self.on_log_progress(step, from, &message);
             }
-            Message::ExchangeRequest { digests } => self.on_exchange_request(turn, from, &digests),
-            Message::ExchangeReply { vectors } => self.on_exchange_reply(turn, from, vectors),
+            Message::ExchangeRequest { digests } => self.on_exchange_request(step, from, &digests),
+            Message::ExchangeReply { vectors } => self.on_exchange_reply(step, from, vectors),
             Message::Pull {
                 shard,
                 have,
                 after,
                 retired,
-            } => self.on_pull(turn, from, shard, &have, retired, after),
+            } => self.on_pull(step, from, shard, &have, retired, after),
             Message::Entries {
                 shard,
                 runs,
                 statements,
                 more,
-            } => self.on_entries(turn, from, shard, runs, statements, more),
+            } => self.on_entries(step, from, shard, runs, statements, more),
             Message::Forward { id, start, request } => {
                 // Ignore a request that was sent to an earlier run, which may already have served it.
                 if start == self.me.start {
-                    self.on_forward(turn, from, id, request);
+                    self.on_forward(step, from, id, request);
                 }
             }
-            Message::Forwarded { id, result } => self.on_forwarded(turn, from, id, result),
-            Message::ReadRange(request) => self.on_read_range(turn, from, &request, None),
-            Message::RangeReport(report) => self.on_range_report(turn, from, report),
-            Message::AskShare { row, amount } => self.on_ask_share(turn, from, row, amount),
-            Message::Seal(word) => self.on_seal(turn, from, word),
-            Message::Roster(decree) => self.on_decree(turn, from, decree),
-            Message::Chain(word) => self.on_chain(turn, from, word),
-            Message::Transfer(word) => self.on_transfer(turn, from, word),
+            Message::Forwarded { id, result } => self.on_forwarded(step, from, id, result),
+            Message::ReadRange(request) => self.on_read_range(step, from, &request, None),
+            Message::RangeReport(report) => self.on_range_report(step, from, report),
+            Message::AskShare { row, amount } => self.on_ask_share(step, from, row, amount),
+            Message::Seal(word) => self.on_seal(step, from, word),
+            Message::Roster(decree) => self.on_decree(step, from, decree),
+            Message::Chain(word) => self.on_chain(step, from, word),
+            Message::Transfer(word) => self.on_transfer(step, from, word),
             Message::History(History::Request(shard, request)) => {
-                self.on_history_request(turn, from, shard, &request);
+                self.on_history_request(step, from, shard, &request);
             }
             Message::History(History::Page(shard, page)) => {
-                self.on_history_page(turn, from, shard, page);
+                self.on_history_page(step, from, shard, page);
             }
-            Message::StartAsk => self.on_start_ask(turn, from),
+            Message::StartAsk => self.on_start_ask(step, from),
             Message::StartAnswer {
                 seen,
                 seen_start,
                 lost,
-            } => self.on_start_answer(turn, from, seen, seen_start, lost),
-            Message::Snapshot(page) => self.on_page_of_rows(turn, from, page),
-            Message::Repair(what) => self.on_repair(turn, from, what),
-            Message::Collect(peer_request) => self.on_collect(turn, from, peer_request),
-            Message::Collected(answer, ballots) => self.on_collected(turn, from, answer, &ballots),
-            Message::Readmit(peer_request) => self.on_readmit(turn, from, peer_request),
-            Message::Handover(page) => self.on_handover(turn, from, page),
+            } => self.on_start_answer(step, from, seen, seen_start, lost),
+            Message::Snapshot(page) => self.on_page_of_rows(step, from, page),
+            Message::Repair(what) => self.on_repair(step, from, what),
+            Message::Collect(peer_request) => self.on_collect(step, from, peer_request),
+            Message::Collected(answer, ballots) => self.on_collected(step, from, answer, &ballots),
+            Message::Readmit(peer_request) => self.on_readmit(step, from, peer_request),
+            Message::Handover(page) => self.on_handover(step, from, page),
             Message::Relayed(envelope) if self.is_valid_relayed_message(&envelope) => {
-                turn.note(Note::Relayed);
-                self.on_received(turn, *envelope);
+                step.note(Note::Relayed);
+                self.on_received(step, *envelope);
             }
             Message::Relayed(_) | Message::ClockRefused { .. } => {}
             Message::Combine { vote, errand } if self.predates_collection(&vote.row, hlc) => {
-                self.return_late_batch(turn, from, vote, errand.proposer);
+                self.return_late_batch(step, from, vote, errand.proposer);
             }
-            vote => self.on_vote_message(turn, from, vote),
+            vote => self.on_vote_message(step, from, vote),
         }
     }
 
     /// Runs the timers that are due. If `tasks` is given, the timers that scan the store are added to it instead.
-    fn run_timers(&mut self, turn: &mut Turn<'_>, mut tasks: Option<&mut Vec<BackgroundTask>>) {
+    fn run_timers(&mut self, step: &mut Step<'_>, mut tasks: Option<&mut Vec<BackgroundTask>>) {
         while let Some((at, _)) = self.timers.first()
-            && *at <= turn.now.monotonic
+            && *at <= step.now.monotonic
         {
             let Some((_, timer)) = self.timers.pop_first() else {
                 return;
             };
             match (timer, &mut tasks) {
                 (Timer::Task(task), Some(tasks)) => tasks.push(BackgroundTask(task)),
-                (timer, _) => self.on_timer(turn, timer),
+                (timer, _) => self.on_timer(step, timer),
             }
         }
     }
 
-    fn on_timer(&mut self, turn: &mut Turn<'_>, timer: Timer) {
+    fn on_timer(&mut self, step: &mut Step<'_>, timer: Timer) {
         match timer {
-            Timer::Heartbeat => self.on_heartbeat_timer(turn),
+            Timer::Heartbeat => self.on_heartbeat_timer(step),
             Timer::Answered => {
-                self.vote_if_vouched_for(turn);
-                self.confirm_partly(turn);
-                self.serve_held_back(turn);
+                self.vote_if_vouched_for(step);
+                self.confirm_partly(step);
+                self.serve_held_back(step);
             }
-            Timer::Maintenance => self.on_maintenance_timer(turn),
-            Timer::Task(TaskKind::Collect) => self.on_collect_timer(turn),
-            Timer::Deadline(id) => self.on_deadline(turn, id),
-            Timer::Forward(id) => self.on_forward_timer(turn, id),
-            Timer::Attempt(row, round) => self.on_attempt_timer(turn, &row, round),
-            Timer::Retry(row) => self.on_retry_timer(turn, &row),
-            Timer::Read(round) => self.on_read_timer(turn, round),
-            Timer::Range(id) => self.on_range_timer(turn, id),
+            Timer::Maintenance => self.on_maintenance_timer(step),
+            Timer::Task(TaskKind::Collect) => self.on_collect_timer(step),
+            Timer::Deadline(id) => self.on_deadline(step, id),
+            Timer::Forward(id) => self.on_forward_timer(step, id),
+            Timer::Attempt(row, round) => self.on_attempt_timer(step, &row, round),
+            Timer::Retry(row) => self.on_retry_timer(step, &row),
+            Timer::Read(round) => self.on_read_timer(step, round),
+            Timer::Range(id) => self.on_range_timer(step, id),
             Timer::Task(TaskKind::Index { may_backfill }) => {
-                self.continue_index_pass(turn, may_backfill);
+                self.continue_index_pass(step, may_backfill);
             }
-            Timer::Locked(id) => self.serve(turn, id),
+            Timer::Locked(id) => self.serve(step, id),
             Timer::Deferred(row, id) => {
                 if self.end_deferral(&row, id) {
-                    self.serve(turn, id);
+                    self.serve(step, id);
                 }
             }
-            Timer::Intents => self.report_abandoned_intents(turn),
-            Timer::Seals => self.on_seal_timer(turn),
-            Timer::Chain => self.advance_chain(turn),
-            Timer::Task(TaskKind::Move) => self.on_move_timer(turn),
-            Timer::Task(TaskKind::Repair) => self.on_repair_timer(turn),
-            Timer::Task(TaskKind::Slots(from)) => self.scan_unsettled_slots(turn, &from),
+            Timer::Intents => self.report_abandoned_intents(step),
+            Timer::Seals => self.on_seal_timer(step),
+            Timer::Chain => self.advance_chain(step),
+            Timer::Task(TaskKind::Move) => self.on_move_timer(step),
+            Timer::Task(TaskKind::Repair) => self.on_repair_timer(step),
+            Timer::Task(TaskKind::Slots(from)) => self.scan_unsettled_slots(step, &from),
         }
-        self.process_internal_events(turn);
+        self.process_internal_events(step);
     }
 
-    fn on_maintenance_timer(&mut self, turn: &mut Turn<'_>) {
+    fn on_maintenance_timer(&mut self, step: &mut Step<'_>) {
         self.select_clocks();
-        self.repeat_startup_checks(turn);
-        self.advance_recovery(turn);
+        self.repeat_startup_checks(step);
+        self.advance_recovery(step);
         // Recovery can make the list of unsettled rows incomplete again, so the barrier must read that list first.
-        self.settle_rows(turn);
-        self.recover_due_rows(turn);
-        self.spread_shares(turn);
+        self.settle_rows(step);
+        self.recover_due_rows(step);
+        self.spread_shares(step);
         if !self.time.is_guess() {
-            self.shorten_conflict_log(turn);
-            self.truncate_next_logs(turn);
+            self.shorten_conflict_log(step);
+            self.truncate_next_logs(step);
         }
-        self.shorten_history(turn);
-        self.advance_repairs(turn);
-        self.maintain_indexes(turn);
-        self.advance_chain(turn);
-        self.pull_closed_timestamps(turn);
-        self.remember_settled(turn);
-        self.report_progress(turn);
-        self.confirm_nodes(turn.now.monotonic);
+        self.shorten_history(step);
+        self.advance_repairs(step);
+        self.maintain_indexes(step);
+        self.advance_chain(step);
+        self.pull_closed_timestamps(step);
+        self.remember_settled(step);
+        self.report_progress(step);
+        self.confirm_nodes(step.now.monotonic);
         self.survey_weak_writes();
-        self.schedule_maintenance(turn);
+        self.schedule_maintenance(step);
     }
 
     /// Handles the internal events that subsystems have queued, including any that the handlers queue.
-    fn process_internal_events(&mut self, turn: &mut Turn<'_>) {
-        while let Some(event) = turn.next_internal_event() {
+    fn process_internal_events(&mut self, step: &mut Step<'_>) {
+        while let Some(event) = step.next_internal_event() {
             match event {
                 InternalEvent::VoteLost => {
-                    self.set_timer(turn.now.monotonic, Timer::Answered);
-                    self.begin_stage(turn);
-                    self.refuse_unreachable(turn);
+                    self.set_timer(step.now.monotonic, Timer::Answered);
+                    self.begin_stage(step);
+                    self.refuse_unreachable(step);
                 }
                 InternalEvent::Fetched(from, shard) => {
-                    self.end_needless_copy(turn, shard);
-                    self.on_pulled_whole(turn, from, shard);
+                    self.end_needless_copy(step, shard);
+                    self.on_pulled_whole(step, from, shard);
                 }
-                InternalEvent::StillCopied(shard) => self.end_needless_copy(turn, shard),
-                InternalEvent::Committed(shard) => self.wake_sessions(turn, shard),
+                InternalEvent::StillCopied(shard) => self.end_needless_copy(step, shard),
+                InternalEvent::Committed(shard) => self.wake_sessions(step, shard),
                 InternalEvent::Progressed(shard) => {
-                    self.wake_sessions(turn, shard);
-                    self.resume_share_waiters(turn, Some(shard));
+                    self.wake_sessions(step, shard);
+                    self.resume_share_waiters(step, Some(shard));
                 }
-                InternalEvent::ClosedFurther => self.wake_all_sessions(turn),
-                InternalEvent::Ready(id) => self.serve(turn, id),
-                InternalEvent::PartsFinished => self.take_finished_parts(turn),
+                InternalEvent::ClosedFurther => self.wake_all_sessions(step),
+                InternalEvent::Ready(id) => self.serve(step, id),
+                InternalEvent::PartsFinished => self.take_finished_parts(step),
                 InternalEvent::Configured => {
                     for envelope in self.membership.take_early() {
-                        self.on_received(turn, envelope);
-                        self.process_internal_events(turn);
+                        self.on_received(step, envelope);
+                        self.process_internal_events(step);
                     }
                 }
-                InternalEvent::HeartbeatDue(node) => self.send_heartbeat(turn, node),
-                InternalEvent::CopyApplied => self.hasten_streams(turn),
+                InternalEvent::HeartbeatDue(node) => self.send_heartbeat(step, node),
+                InternalEvent::CopyApplied => self.hasten_streams(step),
             }
         }
     }

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use self::removals::Removals;
 use self::unchecked::UncheckedRows;
 pub(crate) use self::unchecked::{has_unchecked_value, is_unchecked};
-use super::step::Turn;
+use super::step::Step;
 use super::stored::read_meta;
 use super::summaries::SummaryAudit;
 use super::{Replica, Timer};
@@ -147,23 +147,23 @@ impl Indexes {
     }
 
     /// Changes an index's record, and stores it.
-    fn update(&mut self, turn: &mut Turn<'_>, id: IndexId, change: impl FnOnce(&mut StoredIndex)) {
+    fn update(&mut self, step: &mut Step<'_>, id: IndexId, change: impl FnOnce(&mut StoredIndex)) {
         if let Some(stored) = self.stored.get_mut(&id) {
             change(stored);
-            turn.store(Family::Meta, stored.record_key(), stored);
+            step.store(Family::Meta, stored.record_key(), stored);
         }
     }
 
     /// Schedules a search for the entries of a row whose previous value is unknown, because its record was damaged.
-    pub(crate) fn sweep_after_damage(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId) {
+    pub(crate) fn sweep_after_damage(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId) {
         for id in self.of(keyspace).map(|it| it.index.id).collect::<Vec<_>>() {
-            self.update(turn, id, StoredIndex::restart_sweep);
+            self.update(step, id, StoredIndex::restart_sweep);
         }
     }
 
     /// Moves the backfills back to a damaged row that has missed a change. They wait there for its repair, so the indexes count as incomplete
     /// even after a restart.
-    pub(crate) fn rewind_to(&mut self, turn: &mut Turn<'_>, row: &Row, rules: Rules) {
+    pub(crate) fn rewind_to(&mut self, step: &mut Step<'_>, row: &Row, rules: Rules) {
         if rules.broken(Mutant::MissedChangeLeavesIndexComplete) {
             return;
         }
@@ -173,16 +173,16 @@ impl Indexes {
         };
         let passed = self.of(row.shard().keyspace).filter(has_passed);
         for id in passed.map(|it| it.index.id).collect::<Vec<_>>() {
-            self.update(turn, id, |it| it.backfill = Some(key.clone()));
+            self.update(step, id, |it| it.backfill = Some(key.clone()));
         }
     }
 
     /// Deletes a damaged entry. The entry may have belonged to a row, so the backfill starts again.
-    pub(crate) fn drop_damaged_entry(&mut self, turn: &mut Turn<'_>, key: &Bytes) {
-        turn.delete(Family::Data, key.clone());
+    pub(crate) fn drop_damaged_entry(&mut self, step: &mut Step<'_>, key: &Bytes) {
+        step.delete(Family::Data, key.clone());
         let owner = self.stored.values().find(|it| it.entries().contains(key));
         if let Some(id) = owner.map(|it| it.index.id) {
-            self.update(turn, id, StoredIndex::restart_backfill);
+            self.update(step, id, StoredIndex::restart_backfill);
         }
     }
 }
@@ -191,22 +191,22 @@ impl Replica {
     /// Writes or deletes a row, and replaces its index entries.
     pub(crate) fn store_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         before: IndexedValue,
         record: Option<&Record>,
     ) {
         match record {
-            Some(record) => turn.store(Family::Data, row.as_bytes().clone(), record),
-            None => turn.delete(Family::Data, row.as_bytes().clone()),
+            Some(record) => step.store(Family::Data, row.as_bytes().clone(), record),
+            None => step.delete(Family::Data, row.as_bytes().clone()),
         }
-        self.follow_stored_row(turn, row, before, record);
+        self.follow_stored_row(step, row, before, record);
     }
 
     /// Like [`Replica::store_row`], for a record whose encoding the caller already has.
     pub(crate) fn store_encoded_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         before: IndexedValue,
         record: &Record,
@@ -216,21 +216,21 @@ impl Replica {
             Record::from_record(&encoded).as_ref() == Ok(record),
             "the encoding must belong to the record"
         );
-        turn.put(Family::Data, row.as_bytes().clone(), encoded);
-        self.follow_stored_row(turn, row, before, Some(record));
+        step.put(Family::Data, row.as_bytes().clone(), encoded);
+        self.follow_stored_row(step, row, before, Some(record));
     }
 
     /// Updates the data that is derived from a row, which has just been written or deleted.
     fn follow_stored_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         before: IndexedValue,
         record: Option<&Record>,
     ) {
         if let Some(stored) = record {
             self.split_runs(row.as_bytes(), record);
-            let (now, queue_max) = (turn.now.monotonic, self.batches.caps.spread_queue);
+            let (now, queue_max) = (step.now.monotonic, self.batches.caps.spread_queue);
             self.eventual.note_row_changed(row, stored, now, queue_max);
         }
         let after = self.indexes.value_of(row, record);
@@ -250,20 +250,20 @@ impl Replica {
             if let Some(new) = new {
                 self.split_runs(&new, record);
                 if has_changed || can_expire {
-                    turn.put(Family::Data, new, Bytes::new());
+                    step.put(Family::Data, new, Bytes::new());
                 }
             }
             if let Some(old) =
                 old.filter(|_| has_changed && !self.rules.broken(Mutant::IndexKeepsOldEntry))
             {
-                turn.delete(Family::Data, old.clone());
+                step.delete(Family::Data, old.clone());
                 removed.push(old);
             }
         }
         // A collected row needs no marker, because all replicas have its tombstone.
         if let Some(record) = record.filter(|_| !self.rules.broken(Mutant::OverwriteLeavesNoMarker))
         {
-            self.mark_removals(turn, row, removed, record);
+            self.mark_removals(step, row, removed, record);
         }
     }
 
@@ -284,7 +284,7 @@ impl Replica {
     /// Handles a write of the value `lost` that did not change its row. A session that knows the write would expect its entries.
     pub(crate) fn note_losing_write(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         lost: Option<&Bytes>,
         winner: &Record,
@@ -301,15 +301,15 @@ impl Replica {
         if self.rules.broken(Mutant::IndexesLosingWrite) {
             entries
                 .iter()
-                .for_each(|it| turn.put(Family::Data, it.clone(), Bytes::new()));
+                .for_each(|it| step.put(Family::Data, it.clone(), Bytes::new()));
         }
         if !self.rules.broken(Mutant::LosingWriteLeavesNoMarker) {
-            self.mark_removals(turn, row, entries, winner);
+            self.mark_removals(step, row, entries, winner);
         }
     }
 
     /// Starts to maintain the new indexes of a list, and drops the indexes that it lacks.
-    pub(crate) fn adopt_indexes(&mut self, turn: &mut Turn<'_>, list: &IndexList) {
+    pub(crate) fn adopt_indexes(&mut self, step: &mut Step<'_>, list: &IndexList) {
         let indexes = &mut self.indexes;
         if list.version < indexes.version {
             return;
@@ -321,10 +321,10 @@ impl Replica {
         let is_new = |it: &&Index| indexes.get(it.id).is_none_or(|known| known.index != **it);
         let added: Vec<&Index> = list.indexes.iter().filter(is_new).collect();
         if !dropped.is_empty() || !added.is_empty() {
-            turn.store(Family::Meta, layout::INDEXES_VERSION.into(), &list.version);
+            step.store(Family::Meta, layout::INDEXES_VERSION.into(), &list.version);
         }
         for id in dropped {
-            indexes.update(turn, id, |it| {
+            indexes.update(step, id, |it| {
                 (it.is_dropped, it.backfill) = (true, None);
                 it.restart_sweep();
             });
@@ -335,11 +335,11 @@ impl Replica {
                 // An outdated list has dropped the index, and some of its entries remain.
                 stored.restart_sweep();
             }
-            turn.store(Family::Meta, stored.record_key(), &stored);
+            step.store(Family::Meta, stored.record_key(), &stored);
             indexes.stored.insert(index.id, stored);
             indexes.removals.entry(index.id.keyspace).or_default();
         }
-        self.schedule_index_pass(turn.now.monotonic);
+        self.schedule_index_pass(step.now.monotonic);
     }
 
     /// Whether this node has the entries of all rows that it stores in a shard.

@@ -1,6 +1,6 @@
 //! Notifications from a subsystem to the subsystems above it.
 //!
-//! A subsystem cannot call a higher one, so it queues an event in the [`Turn`](super::step::Turn). `dispatch.rs` handles the event after
+//! A subsystem cannot call a higher one, so it queues an event in the [`Step`](super::step::Step). `dispatch.rs` handles the event after
 //! the subsystem has returned, and before the replica takes its next input.
 
 use crate::key::{NodeId, ShardId};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::Replica;
 use super::dead_runs::{Run, Skips};
 use super::replies::found;
-use super::step::{Turn, damaged};
+use super::step::{Step, damaged};
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::index::{IndexQuery, IndexedRow};
@@ -53,7 +53,7 @@ impl Replica {
     /// Lists rows until the scan's limit or about `bytes_max` bytes. Rows that have expired by `at` do not count against the limit.
     pub(crate) fn list_scan(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         scan: &Scan,
         bytes_max: usize,
         at: Hlc,
@@ -80,7 +80,7 @@ impl Replica {
             }
         };
         let unvisited = visit_page(
-            turn,
+            step,
             scan,
             self.batches.listed_rows,
             bytes_max,
@@ -132,7 +132,7 @@ impl Replica {
 /// The number of visited rows is also limited, because most of them may be tombstones, and a long scan delays all other requests. A
 /// skipped run counts as one row.
 pub(crate) fn visit_page(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     scan: &Scan,
     visited_max: usize,
     bytes_max: usize,
@@ -152,7 +152,7 @@ pub(crate) fn visit_page(
     let (mut shown, mut visited, mut bytes, mut result) = (0, 0, 0, Ok(None));
     loop {
         let (mut seek_to, mut skipped) = (None, None::<&Run>);
-        turn.scan_ordered(Family::Data, &from, &to, scan.order, &mut |key, value| {
+        step.scan_ordered(Family::Data, &from, &to, scan.order, &mut |key, value| {
             // A range that extends beyond its shard meets the internal rows of each further shard.
             let after_internal = skip_internal_rows(key).filter(|_| !scan.order.is_descending());
             if shown >= scan.limit || visited >= visited_max || bytes >= bytes_max {
@@ -178,7 +178,7 @@ pub(crate) fn visit_page(
             ControlFlow::Continue(())
         })?;
         if let Some(run) = skipped {
-            turn.depend_on(Family::Data, &run.keys.start, &run.keys.end);
+            step.depend_on(Family::Data, &run.keys.start, &run.keys.end);
             visit(Visited::Run(run));
         }
         match (skipped, seek_to) {

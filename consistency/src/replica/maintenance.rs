@@ -38,7 +38,7 @@ use crate::key::KeyspaceId;
 use crate::limits::{UPKEEP_LOST_MS, UPKEEP_MS};
 use crate::port::Reader;
 
-use super::step::Turn;
+use super::step::Step;
 use super::{Replica, Standing, Timer};
 
 /// The state of background maintenance.
@@ -72,12 +72,12 @@ impl Maintenance {
 
 impl Replica {
     /// Sets the timer for the next round of maintenance.
-    pub(crate) fn schedule_maintenance(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn schedule_maintenance(&mut self, step: &Step<'_>) {
         let pause = match self.membership.standing() {
             Standing::Lost => UPKEEP_LOST_MS,
             Standing::Asking { .. } | Standing::Voting => UPKEEP_MS,
         };
-        let at = turn.now.monotonic + Duration::from_millis(pause);
+        let at = step.now.monotonic + Duration::from_millis(pause);
         self.set_timer(at, Timer::Maintenance);
     }
 }

@@ -1,7 +1,7 @@
 //! Requests in progress, called *jobs*. A job records the requester, the deadline and the stage that the request has
 //! reached.
 //!
-//! A *step* is the handling of one event. A request's *session token* records the writes that its client has made or seen.
+//! A request's *session token* records the writes that its client has made or seen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 use super::internal_events::InternalEvent;
 use super::replies::context_of;
-use super::step::Turn;
+use super::step::Step;
 use super::{Replica, Timer};
 use crate::effect::Note;
 use crate::mutants::Mutant;
@@ -166,7 +166,7 @@ impl Replica {
     /// Sends the result of a job, and removes the job. Does nothing if the job was cancelled or has expired.
     pub(crate) fn finish(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         mut result: Result<Reply, Refusal>,
     ) {
@@ -180,7 +180,7 @@ impl Replica {
         }
         let unknown = |refusal: &Refusal| refusal.reason == Reason::UnknownOutcome;
         if job.requester != Requester::Recovery && result.as_ref().is_err_and(unknown) {
-            turn.note(Note::OutcomeUnknown);
+            step.note(Note::OutcomeUnknown);
         }
         match job.requester {
             Requester::Recovery => {}
@@ -191,12 +191,12 @@ impl Replica {
                     command: job.request.command,
                     result,
                 });
-                turn.emit(InternalEvent::PartsFinished);
+                step.emit(InternalEvent::PartsFinished);
             }
             Requester::Client(op) => {
                 self.clients.remove(&op);
                 if self.mark_losses(&job, &mut result) {
-                    turn.note(Note::SessionLost);
+                    step.note(Note::SessionLost);
                 }
                 self.set_token_stage(&job, &mut result);
                 self.shorten_token(context_of(&mut result));
@@ -212,18 +212,18 @@ impl Replica {
                         let is_proven = job.entry.is_none()
                             && reply.receipt.path == Some(crate::request::Path::Proven);
                         !(local_read || is_proven)
-                            || turn.has_read_own_writes()
+                            || step.has_read_own_writes()
                             || job.has_earlier_reads
                     }
                     Err(_) => job.stage == JobStage::Begun,
                 };
-                turn.push_effect(Effect::Reply {
+                step.push_effect(Effect::Reply {
                     id: op,
                     result,
                     waits,
                 });
             }
-            Requester::Peer(node, id) => self.send(turn, node, Message::Forwarded { id, result }),
+            Requester::Peer(node, id) => self.send(step, node, Message::Forwarded { id, result }),
         }
     }
 
@@ -271,12 +271,12 @@ impl Replica {
     /// Fails a job with an error that guarantees that nothing was applied.
     pub(crate) fn refuse(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         reason: Reason,
         message: impl Into<String>,
     ) {
-        self.finish(turn, id, Err(Refusal::not_applied(reason, message)));
+        self.finish(step, id, Err(Refusal::not_applied(reason, message)));
     }
 
     /// Marks a job as possibly applied.
@@ -287,7 +287,7 @@ impl Replica {
     }
 
     /// Fails a job whose deadline has passed.
-    pub(crate) fn on_deadline(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(crate) fn on_deadline(&mut self, step: &mut Step<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -321,7 +321,7 @@ impl Replica {
                 )
             },
         };
-        self.finish(turn, id, Err(refusal));
+        self.finish(step, id, Err(refusal));
     }
 
     /// Removes the job of a client that has stopped waiting.
@@ -339,7 +339,7 @@ impl Replica {
     }
 
     /// The timestamp to put into a reply.
-    pub(crate) fn reply_hlc(&mut self, turn: &Turn<'_>) -> Hlc {
-        self.clock.read(turn.now)
+    pub(crate) fn reply_hlc(&mut self, step: &Step<'_>) -> Hlc {
+        self.clock.read(step.now)
     }
 }

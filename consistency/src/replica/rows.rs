@@ -20,12 +20,12 @@ use crate::version::Ballot;
 
 use super::Replica;
 use super::shard::Watermarks;
-use super::step::Turn;
+use super::step::Step;
 
 impl Replica {
     /// Reads a row of the eventual view.
-    pub(crate) fn record(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
-        turn.decoded_row(row)
+    pub(crate) fn record(&self, step: &Step<'_>, row: &Row) -> Result<Option<Record>, Damaged> {
+        step.decoded_row(row)
     }
 
     /// Whether another replica's row may be a stale copy of a row that was deleted here and whose tombstone was collected. This is possible
@@ -44,21 +44,21 @@ impl Replica {
     /// row that is not newer than the watermark is replaced, because the sender may have collected its tombstone.
     pub(crate) fn join_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         theirs: Record,
         retired: Hlc,
     ) -> Result<bool, Damaged> {
-        let before = self.record(turn, row);
-        let before = before.inspect_err(|_| self.indexes.rewind_to(turn, row, self.rules))?;
-        Ok(self.join_to(turn, row, before, theirs, None, retired))
+        let before = self.record(step, row);
+        let before = before.inspect_err(|_| self.indexes.rewind_to(step, row, self.rules))?;
+        Ok(self.join_to(step, row, before, theirs, None, retired))
     }
 
     /// Like [`Replica::join_row`], for a local row that the caller has already read. `encoded` is the stored form of `theirs`, if the
     /// caller has it.
     pub(crate) fn join_to(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         before: Option<Record>,
         mut theirs: Record,
@@ -75,7 +75,7 @@ impl Replica {
             // therefore has either the same tombstone, not yet retired, or an older value from a disk that lost the delete.
             Some(mine) if mine.retired && theirs.touched.newest() <= mine.touched.newest() => mine,
             Some(mine) if !mine.retired && mine.touched.newest() > retired => {
-                self.record_conflict_loser(turn, row, &mine.state, &theirs.state);
+                self.record_conflict_loser(step, row, &mine.state, &theirs.state);
                 let mut joined = mine;
                 joined.join(theirs);
                 joined
@@ -98,39 +98,39 @@ impl Replica {
             let indexed = self.mutate_copied_value(indexed, row, &joined);
             match unchanged {
                 // Copy the bytes, because a cached slice would keep its whole page in memory.
-                Some(it) => self.store_encoded_row(turn, row, indexed, &joined, shared_copy(it)),
-                None => self.store_row(turn, row, indexed, Some(&joined)),
+                Some(it) => self.store_encoded_row(step, row, indexed, &joined, shared_copy(it)),
+                None => self.store_row(step, row, indexed, Some(&joined)),
             }
-            self.note_replaced_row(turn, row, joined.chosen);
+            self.note_replaced_row(step, row, joined.chosen);
         }
-        self.note_copied_row(turn, row, &joined);
+        self.note_copied_row(step, row, &joined);
         before.is_none_or(|before| before.state != joined.state)
     }
 
     /// Marks a regional row as unsettled if a copy has replaced it. A copy from another region lacks this region's ballot.
-    pub(crate) fn note_replaced_row(&mut self, turn: &Turn<'_>, row: &Row, chosen: Ballot) {
+    pub(crate) fn note_replaced_row(&mut self, step: &Step<'_>, row: &Row, chosen: Ballot) {
         if self.is_regional(row.shard())
             // The next vote reports a damaged slot.
-            && let Ok(Some(accepted)) = self.load_accepted(turn, row)
+            && let Ok(Some(accepted)) = self.load_accepted(step, row)
             && accepted.value.state.is_some()
             && chosen < accepted.ballot
         {
             self.strong
-                .note_unsettled(row, accepted.ballot, turn.now.monotonic);
+                .note_unsettled(row, accepted.ballot, step.now.monotonic);
         }
     }
 
     /// If two states of a row are concurrent register writes, adds the losing value to the conflict log.
     pub(crate) fn record_conflict_loser(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         a: &State,
         b: &State,
     ) {
-        let found = self.clock.moment(turn.now);
+        let found = self.clock.moment(step.now);
         if let Some(conflict) = Conflict::between(row, a, b, found) {
-            self.maintenance.keep_conflict(turn, &conflict, [a, b]);
+            self.maintenance.keep_conflict(step, &conflict, [a, b]);
         }
     }
 
@@ -149,7 +149,7 @@ impl Replica {
     /// Sets and stores the watermarks of a shard.
     pub(crate) fn keep_watermarks(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         watermarks: Watermarks,
     ) {
@@ -159,7 +159,7 @@ impl Replica {
             .filter(|it| it.watermarks != watermarks)
         {
             held.watermarks = watermarks;
-            turn.store(Family::Meta, layout::forgotten(shard), &watermarks);
+            step.store(Family::Meta, layout::forgotten(shard), &watermarks);
         }
     }
 }

@@ -11,30 +11,30 @@ use crate::layout;
 use crate::port::Family;
 
 use super::Replica;
-use super::step::Turn;
+use super::step::Step;
 
 impl Replica {
     /// Stores the start numbers and store sequences that this node has seen from a peer.
-    pub(crate) fn store_seen(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn store_seen(&mut self, step: &mut Step<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.seen_stored = true;
-            turn.store(Family::Meta, layout::seen(node), &peer.seen());
+            step.store(Family::Meta, layout::seen(node), &peer.seen());
         }
     }
 
     /// Like [`Replica::store_seen`], but only if the peer's store sequence has advanced since it was last stored.
-    pub(crate) fn store_seen_of(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn store_seen_of(&mut self, step: &mut Step<'_>, node: NodeId) {
         if self.peers.get(&node).is_some_and(|peer| !peer.seen_stored) {
-            self.store_seen(turn, node);
+            self.store_seen(step, node);
         }
     }
 
     /// Stores the store sequences seen from all peers. These records must be durable no later than any log entry that relies on a vote of
     /// those peers.
-    pub(crate) fn store_all_seen(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn store_all_seen(&mut self, step: &mut Step<'_>) {
         let peers: Vec<NodeId> = self.peers.keys().copied().collect();
         for node in peers {
-            self.store_seen_of(turn, node);
+            self.store_seen_of(step, node);
         }
     }
 }

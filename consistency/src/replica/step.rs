@@ -30,7 +30,7 @@ const BUFFERED_ITEMS_MAX: usize = 64;
 
 /// What remains of a step: its replaced votes, and empty collections that the next step then does not have to allocate.
 #[derive(Debug, Default)]
-pub(crate) struct TurnBuffers {
+pub(crate) struct StepBuffers {
     /// `None` unless the simulator is recording the votes.
     pub(crate) replaced_votes: Option<Vec<Write>>,
     moved: Vec<(ShardId, Origin)>,
@@ -39,7 +39,7 @@ pub(crate) struct TurnBuffers {
 }
 
 /// The working state of one step. Its writes are emitted before all its other effects.
-pub(crate) struct Turn<'a> {
+pub(crate) struct Step<'a> {
     /// The time of the step.
     pub(crate) now: Now,
     /// The store, as earlier steps left it.
@@ -59,9 +59,9 @@ pub(crate) struct Turn<'a> {
     internal_events: BTreeSet<InternalEvent>,
 }
 
-impl<'a> Turn<'a> {
-    pub(crate) fn new(now: Now, reader: &'a dyn Reader) -> Turn<'a> {
-        Turn {
+impl<'a> Step<'a> {
+    pub(crate) fn new(now: Now, reader: &'a dyn Reader) -> Step<'a> {
+        Step {
             now,
             reader,
             written: Writes::default(),
@@ -75,8 +75,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Lets a new step use the buffers that [`Turn::finish`] returned.
-    pub(crate) fn reuse(&mut self, buffers: TurnBuffers) {
+    /// Lets a new step use the buffers that [`Step::finish`] returned.
+    pub(crate) fn reuse(&mut self, buffers: StepBuffers) {
         self.replaced_votes = buffers.replaced_votes;
         self.moved = buffers.moved;
         self.queued = buffers.queued;
@@ -105,7 +105,7 @@ impl<'a> Turn<'a> {
         self.scan_ordered(family, from, to, Order::Ascending, visit)
     }
 
-    /// Like [`Turn::scan`], in the given order.
+    /// Like [`Step::scan`], in the given order.
     pub(crate) fn scan_ordered(
         &self,
         family: Family,
@@ -201,7 +201,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Keeps a row that was just read, so that [`Turn::take_row`] does not have to read and decode it again.
+    /// Keeps a row that was just read, so that [`Step::take_row`] does not have to read and decode it again.
     pub(crate) fn keep_row(&mut self, row: Row, record: Option<Record>) {
         self.kept_row = Some((row, record));
     }
@@ -290,7 +290,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Emits the writes, followed by the other effects. Returns the buffers for the next step.
-    pub(crate) fn finish(mut self, store_sequence: u64, effects: &mut Vec<Effect>) -> TurnBuffers {
+    pub(crate) fn finish(mut self, store_sequence: u64, effects: &mut Vec<Effect>) -> StepBuffers {
         debug_assert!(
             self.internal_events.is_empty(),
             "internal events must be handled in the step that queued them"
@@ -309,7 +309,7 @@ impl<'a> Turn<'a> {
         effects.append(&mut self.queued);
         self.queued.shrink_to(BUFFERED_ITEMS_MAX);
         self.moved.shrink_to(BUFFERED_ITEMS_MAX);
-        TurnBuffers {
+        StepBuffers {
             replaced_votes: self.replaced_votes,
             moved: self.moved,
             queued: self.queued,

@@ -5,7 +5,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::step::{Turn, damaged};
+use super::step::{Step, damaged};
 use crate::codec::{Encode, shared_copy};
 use crate::key::{ShardId, partition_prefix};
 use crate::layout;
@@ -49,7 +49,7 @@ pub(crate) fn read_named<T: Encode>(
 /// The keys of `family` must begin with a row's storage key. If `whole` is set, the records of a partition key stay in one page, unless
 /// they exceed `room`.
 pub(crate) fn read_page(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     family: Family,
     shard: ShardId,
     after: &Bytes,
@@ -63,7 +63,7 @@ pub(crate) fn read_page(
     // `key_from` is the index of the first record of the last partition key. `spare` is the number of bytes by which the page may exceed
     // `room` to complete that partition key.
     let (mut key_from, mut spare) = (0, room);
-    turn.scan(family, &from, &to, &mut |key, value| {
+    step.scan(family, &from, &to, &mut |key, value| {
         let bytes = key.len() + value.len();
         let is_same_partition =
             |(last, _): &(Bytes, Bytes)| partition_prefix(last) == partition_prefix(key);
@@ -101,7 +101,7 @@ pub(crate) fn range_after(shard: ShardId, after: &Bytes) -> Option<(Bytes, Bytes
 
 /// Reads the consecutive log entries in `seqs` until their bytes have used up `budget`. The first entry is read whatever its size.
 pub(crate) fn read_run(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     shard: ShardId,
     origin: Origin,
     seqs: RangeInclusive<Seq>,
@@ -111,7 +111,7 @@ pub(crate) fn read_run(
     let from = layout::entry(shard, origin, first);
     let to = layout::entry(shard, origin, seqs.end() + 1);
     let mut entries = Vec::new();
-    turn.reader
+    step.reader
         .scan(Family::Log, &from, Some(&to), &mut |key, value: Bytes| {
             let expected = (shard, origin, first + entries.len() as Seq);
             if layout::entry_of(key) != Some(expected) {
@@ -134,7 +134,7 @@ pub(crate) fn read_run(
 /// Deletes up to `room` records of a shard after the key `after`. Returns the last deleted key, or `None` at the end of the shard.
 /// Also deletes the records of the same family that `derived` returns for a key and its value.
 pub(crate) fn delete_after(
-    turn: &mut Turn<'_>,
+    step: &mut Step<'_>,
     family: Family,
     shard: ShardId,
     after: &Bytes,
@@ -143,7 +143,7 @@ pub(crate) fn delete_after(
 ) -> Result<Option<Bytes>, Damaged> {
     let (mut keys, mut others) = (Vec::new(), Vec::new());
     let scanned = range_after(shard, after).map_or(Ok(()), |(from, to)| {
-        turn.scan(family, &from, &to, &mut |key, value| {
+        step.scan(family, &from, &to, &mut |key, value| {
             let key = Bytes::copy_from_slice(key);
             others.extend(derived(&key, &value));
             keys.push(key);
@@ -157,7 +157,7 @@ pub(crate) fn delete_after(
     // Count an empty scan as one record, because it also takes time.
     *room = room.saturating_sub(keys.len().max(1));
     for key in keys.into_iter().chain(others) {
-        turn.delete(family, key);
+        step.delete(family, key);
     }
     scanned.map(|()| last)
 }

@@ -20,7 +20,7 @@ use crate::version::{Origin, Seq};
 use super::Replica;
 use super::seals::sealer;
 use super::shard::Shard;
-use super::step::Turn;
+use super::step::Step;
 use super::summaries::SummaryAudit;
 
 /// A position in the order in which heartbeats list this node's logs. Shards are ordered by the number of the last heartbeat
@@ -195,8 +195,8 @@ impl Replica {
     }
 
     /// Updates the totals for all shards whose log positions have changed, including those of this step.
-    pub(crate) fn count_moved(&mut self, turn: &Turn<'_>) {
-        self.tally.count_later(turn.moved());
+    pub(crate) fn count_moved(&mut self, step: &Step<'_>) {
+        self.tally.count_later(step.moved());
         while let Some(shard) = self.tally.moved.pop_first() {
             self.recount(shard);
         }

@@ -111,20 +111,20 @@ fn entry(row: &Row) -> Entry {
 #[test]
 fn cached_row_is_discarded_when_the_step_writes_it() {
     let row = row();
-    let mut turn = Turn::new(NOW, &EmptyStore);
-    turn.keep_row(row.clone(), None);
+    let mut step = Step::new(NOW, &EmptyStore);
+    step.keep_row(row.clone(), None);
     let written = entry(&row);
     let change = &written.changes[0];
     let (record, _) = Record::apply(None, RegionId(1), &written, change, Rules::default());
-    turn.store(Family::Data, row.as_bytes().clone(), &record);
-    assert_eq!(turn.take_row(&row), Ok(Some(record)));
+    step.store(Family::Data, row.as_bytes().clone(), &record);
+    assert_eq!(step.take_row(&row), Ok(Some(record)));
 }
 
 #[test]
 fn store_sequence_is_written_at_once_if_a_step_changes_only_a_log_position() {
     let mut replica = open();
-    let mut turn = Turn::new(NOW, &EmptyStore);
-    turn.move_log(row().shard(), PEER);
-    replica.note_bookkeeping(&mut turn);
-    assert!(turn.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
+    let mut step = Step::new(NOW, &EmptyStore);
+    step.move_log(row().shard(), PEER);
+    replica.note_bookkeeping(&mut step);
+    assert!(step.wrote(Family::Meta, &Bytes::from_static(layout::SEQUENCE)));
 }

@@ -87,9 +87,9 @@ fn a_clean_tree_passes() {
 
 #[test]
 fn only_the_index_module_and_tests_write_rows_directly() {
-    let write = "fn f() {\n    turn.delete(Family::Data, key);\n}\n";
-    let harmless = "fn f() { turn.put(Family::Meta, Family::Data); turn.get(Family::Data); }\n\
-                    #[cfg(test)]\nmod tests { fn f() { turn.put(Family::Data, key); } }\n";
+    let write = "fn f() {\n    step.delete(Family::Data, key);\n}\n";
+    let harmless = "fn f() { step.put(Family::Meta, Family::Data); step.get(Family::Data); }\n\
+                    #[cfg(test)]\nmod tests { fn f() { step.put(Family::Data, key); } }\n";
     let mut violations = found(&[
         ("consistency/src/replica/indexes.rs", write),
         ("consistency/src/replica/indexes/passes.rs", write),
@@ -422,7 +422,7 @@ fn a_subsystem_changes_the_replica_only_through_lower_subsystems() {
         let (_folder, tree) = plant(&[
             (
                 "consistency/src/replica/sessions.rs",
-                "impl Replica { fn wake(&mut self) {} fn keep(&self, turn: &mut Turn) {} fn look(&self) {} }",
+                "impl Replica { fn wake(&mut self) {} fn keep(&self, step: &mut Step) {} fn look(&self) {} }",
             ),
             (
                 &format!("consistency/src/replica{file}"),

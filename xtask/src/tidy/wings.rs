@@ -67,7 +67,7 @@ fn changing_methods(file: &Source) -> Vec<String> {
     let mut names = Vec::new();
     for (_, method) in methods_of(file).into_iter().filter(|it| it.0 == "Replica") {
         let inputs = method.sig.inputs.to_token_stream().to_string();
-        if inputs.contains("& mut self") || inputs.contains("& mut Turn") {
+        if inputs.contains("& mut self") || inputs.contains("& mut Step") {
             names.push(method.sig.ident.to_string());
         }
     }

@@ -16,7 +16,7 @@ use crate::key::{NodeId, ShardId, shard_of};
 use crate::mutants::Mutant;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{FinishedPart, JobId};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer, admission};
 use crate::request::Level;
 use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Reply, Request};
@@ -81,7 +81,7 @@ fn is_specific_to_node(reason: Reason) -> bool {
 
 impl Replica {
     /// Serves a client's query, or a part of a query.
-    pub(super) fn serve_index_query(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(super) fn serve_index_query(&mut self, step: &mut Step<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -89,18 +89,18 @@ impl Replica {
             return;
         };
         if let Err(refusal) = admission::check(&self.topology, &job.request) {
-            return self.finish(turn, id, Err(refusal));
+            return self.finish(step, id, Err(refusal));
         }
         if let Some(refusal) = self.unreported_loss(job) {
-            turn.note(Note::SessionLost);
-            return self.finish(turn, id, Err(refusal));
+            step.note(Note::SessionLost);
+            return self.finish(step, id, Err(refusal));
         }
         if !query.shards.is_empty() {
-            return self.serve_index_part(turn, id);
+            return self.serve_index_part(step, id);
         }
         // Peers may not understand the query. A new store also has an older format until it has heard from them.
         if !self.allows(Capability::Indexes) {
-            return self.refuse(turn, id, Reason::IndexBuilding, BUILDING);
+            return self.refuse(step, id, Reason::IndexBuilding, BUILDING);
         }
         let shards = self.queried_shards(query);
         if let Some(job) = self.jobs.get_mut(&id) {
@@ -108,7 +108,7 @@ impl Replica {
             job.has_earlier_reads = job.request.level == Level::Strong;
         }
         self.index_queries.0.insert(id, Coordination::default());
-        self.assign_shards(turn, id, shards);
+        self.assign_shards(step, id, shards);
     }
 
     /// The shards that can have rows for a client's query.
@@ -158,8 +158,8 @@ impl Replica {
         }
     }
 
-    fn serve_index_part(&mut self, turn: &mut Turn<'_>, id: JobId) {
-        let now = turn.now.monotonic;
+    fn serve_index_part(&mut self, step: &mut Step<'_>, id: JobId) {
+        let now = step.now.monotonic;
         let Some(request) = self.jobs.get(&id).map(|it| &it.request) else {
             return;
         };
@@ -169,7 +169,7 @@ impl Replica {
         let mut shards = query.shards.iter();
         if let Err(refusal) = shards.try_for_each(|it| self.admit_index_shard(request, query, *it))
         {
-            return self.finish(turn, id, Err(refusal));
+            return self.finish(step, id, Err(refusal));
         }
         if let Some(until) = self.held_until(now, request) {
             self.membership.hold_back(id);
@@ -195,8 +195,8 @@ impl Replica {
         };
         let Some(at) = awaited.filter(|_| level != Level::Strong || has_quorums()) else {
             return match level {
-                Level::Strong => self.serve_strong_range(turn, id),
-                Level::Eventual | Level::Session => self.serve_local(turn, id, first),
+                Level::Strong => self.serve_strong_range(step, id),
+                Level::Eventual | Level::Session => self.serve_local(step, id, first),
             };
         };
         // A job waits at the shard that its command addresses, which is the first one.
@@ -207,20 +207,20 @@ impl Replica {
         {
             query.shards.swap(0, at);
         }
-        self.wait_for_session(turn, id, shard);
+        self.wait_for_session(step, id, shard);
     }
 
     /// Opens parts for some shards of a query, or fails the query.
-    fn assign_shards(&mut self, turn: &mut Turn<'_>, id: JobId, shards: Vec<ShardId>) {
+    fn assign_shards(&mut self, step: &mut Step<'_>, id: JobId, shards: Vec<ShardId>) {
         let (Some(mut state), Some(job)) = (self.index_queries.0.remove(&id), self.jobs.get(&id))
         else {
             return;
         };
         let request = job.request.clone();
-        let Some(parts) = self.choose_replicas(turn.now.monotonic, &request, shards, &mut state)
+        let Some(parts) = self.choose_replicas(step.now.monotonic, &request, shards, &mut state)
         else {
             let unreachable = || Refusal::not_applied(Reason::NotHere, UNREACHABLE);
-            return self.finish(turn, id, Err(state.error.unwrap_or_else(unreachable)));
+            return self.finish(step, id, Err(state.error.unwrap_or_else(unreachable)));
         };
         for (node, shards) in parts {
             let mut request = request.clone();
@@ -234,14 +234,14 @@ impl Replica {
             match forwarded {
                 Some(mut request) => {
                     // Leave time for the peer's error to return.
-                    let left = self.time_left(part, turn.now.monotonic);
+                    let left = self.time_left(part, step.now.monotonic);
                     let round_trip = self
-                        .serves_others(turn.now.monotonic, node)
+                        .serves_others(step.now.monotonic, node)
                         .unwrap_or_default();
                     request.deadline = left - (round_trip * 2 + PART_MARGIN).min(left / 4);
-                    self.send_forward_within(turn, part, request, node);
+                    self.send_forward_within(step, part, request, node);
                 }
-                None => turn.emit(InternalEvent::Ready(part)),
+                None => step.emit(InternalEvent::Ready(part)),
             }
         }
         self.index_queries.0.insert(id, state);
@@ -307,16 +307,16 @@ impl Replica {
     }
 
     /// Passes the results of finished parts to their jobs.
-    pub(super) fn take_finished_parts(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn take_finished_parts(&mut self, step: &mut Step<'_>) {
         for finished in std::mem::take(&mut self.finished_parts) {
             match finished.command {
-                Command::QueryIndex(_) => self.on_index_part(turn, finished),
-                _ => self.on_range_row(turn, finished),
+                Command::QueryIndex(_) => self.on_index_part(step, finished),
+                _ => self.on_range_row(step, finished),
             }
         }
     }
 
-    fn on_index_part(&mut self, turn: &mut Turn<'_>, finished: FinishedPart) {
+    fn on_index_part(&mut self, step: &mut Step<'_>, finished: FinishedPart) {
         let id = finished.whole;
         let (Some(state), Command::QueryIndex(query)) =
             (self.index_queries.0.get_mut(&id), finished.command)
@@ -330,16 +330,16 @@ impl Replica {
             Err(refusal) if is_specific_to_node(refusal.reason) => {
                 state.failed.insert(node);
                 state.note_error(refusal);
-                self.assign_shards(turn, id, query.shards);
+                self.assign_shards(step, id, query.shards);
             }
-            Err(refusal) => self.finish(turn, id, Err(refusal)),
+            Err(refusal) => self.finish(step, id, Err(refusal)),
             Ok(reply) => {
                 let is_local = reply.receipt.forwarded_to.is_none();
                 state.replies.push(reply);
                 if state.parts.is_empty() {
                     let replies = std::mem::take(&mut state.replies);
                     let result = self.merge_parts(&query, replies);
-                    self.finish(turn, id, result);
+                    self.finish(step, id, result);
                 } else if let Some(job) = self.jobs.get_mut(&id) {
                     job.has_earlier_reads |= is_local;
                 }

@@ -22,7 +22,7 @@ use crate::version::{Origin, Seq};
 use crate::replica::pending::Requester;
 use crate::replica::sessions::time::HeartbeatTime;
 use crate::replica::shard::LogStates;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 
 pub use crate::replica::summaries::SummaryAudit;
@@ -146,7 +146,7 @@ pub fn range_report(
     reader: &dyn Reader,
     request: &RangeRequest,
 ) -> Result<RangeReport, Damaged> {
-    let reported = replica.report_range(&Turn::new(now, reader), request, None);
+    let reported = replica.report_range(&Step::new(now, reader), request, None);
     reported.map(|(report, _)| report)
 }
 
@@ -190,7 +190,7 @@ pub fn enqueue(
     request: Request,
 ) -> u64 {
     let job = replica.open_job(Requester::Client(OpId(1)), request);
-    replica.enqueue(&mut Turn::new(now, reader), job, row);
+    replica.enqueue(&mut Step::new(now, reader), job, row);
     job.0
 }
 

@@ -14,24 +14,24 @@ use crate::mutants::Mutant;
 use crate::unstable::{Capability, Envelope, Message};
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Updates the sender's state, and returns whether to process its message. The sender must be a known node of this
     /// cluster, and the message must not come from an earlier run of that node.
-    pub(super) fn admit_envelope(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+    pub(super) fn admit_envelope(&mut self, step: &mut Step<'_>, envelope: &Envelope) -> bool {
         let cluster = self.topology.cluster;
         let Some(peer) = self.peers.get_mut(&envelope.from) else {
-            turn.note(Note::Fenced);
-            self.inform_former_node(turn, envelope);
+            step.note(Note::Fenced);
+            self.inform_former_node(step, envelope);
             return false;
         };
         if envelope.cluster != cluster || envelope.start < peer.fence.max(peer.start) {
-            turn.note(Note::Fenced);
+            step.note(Note::Fenced);
             if envelope.cluster == cluster && envelope.message == Message::StartAsk {
                 // Answer a startup check even from an earlier run. The sender may be running on an old copy of its disk, and must learn
                 // that a newer run exists. If the newer run receives the answer instead, the answer is still correct.
-                self.on_start_ask(turn, envelope.from);
+                self.on_start_ask(step, envelope.from);
             }
             return false;
         }
@@ -42,7 +42,7 @@ impl Replica {
                 self.membership.on_peer_restart(envelope.from);
             }
         }
-        peer.last_message_at = Some(turn.now.monotonic);
+        peer.last_message_at = Some(step.now.monotonic);
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);
         let new_store = other != 0 && other != envelope.incarnation;
         let tells = envelope.message.tells_of_the_store();
@@ -57,7 +57,7 @@ impl Replica {
         }
         if first {
             // Store the peer's store sequence now, so that this node notices if the peer restarts with an empty store.
-            self.store_seen(turn, envelope.from);
+            self.store_seen(step, envelope.from);
         }
         true
     }
@@ -71,52 +71,52 @@ impl Replica {
     }
 
     /// Records that this node or the peer found their clocks to be too far apart.
-    pub(super) fn dispute_clock(&mut self, turn: &mut Turn<'_>, with: NodeId) {
+    pub(super) fn dispute_clock(&mut self, step: &mut Step<'_>, with: NodeId) {
         if let Some(peer) = self.peers.get_mut(&with) {
-            peer.clock_disputed_at = Some(turn.now.monotonic);
+            peer.clock_disputed_at = Some(step.now.monotonic);
         }
     }
 
     /// Handles a new connection to a peer.
-    pub(super) fn on_link_up(&mut self, turn: &mut Turn<'_>, node: NodeId) {
-        let now = turn.now.monotonic;
+    pub(super) fn on_link_up(&mut self, step: &mut Step<'_>, node: NodeId) {
+        let now = step.now.monotonic;
         let Some(peer) = self.peers.get_mut(&node) else {
             return;
         };
         if peer.last_message_at.is_some() && !peer.up {
-            turn.note(Note::StreamResumed);
+            step.note(Note::StreamResumed);
         }
         peer.up = true;
         peer.last_message_at = Some(now);
         peer.answered_at = Some(now);
         peer.reset_connection_state();
-        self.send_configuration(turn, node);
+        self.send_configuration(step, node);
         // The startup check asks the peer what it has seen of this node's earlier runs. A node that lost data sends it too. Each run has a
         // start number, and a peer that knows a higher one for this node would drop this node's messages.
         if !self.votes() {
-            self.send_startup_check(turn, node);
+            self.send_startup_check(step, node);
         }
-        self.send_heartbeat(turn, node);
-        self.schedule_heartbeats(turn);
-        self.push_from_start(turn, node);
+        self.send_heartbeat(step, node);
+        self.schedule_heartbeats(step);
+        self.push_from_start(step, node);
     }
 
     /// Handles the loss of the connection to a peer.
-    pub(super) fn on_link_down(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(super) fn on_link_down(&mut self, step: &mut Step<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.up = false;
-            peer.gone_at = turn.now.monotonic;
+            peer.gone_at = step.now.monotonic;
             peer.stop_pulling();
         }
-        self.resume_forwarded_reads(turn);
-        self.reclaim_batches_from(turn, node);
-        self.refuse_unreachable(turn);
-        self.refuse_stale(turn);
+        self.resume_forwarded_reads(step);
+        self.reclaim_batches_from(step, node);
+        self.refuse_unreachable(step);
+        self.refuse_stale(step);
     }
 
     /// Sends the heartbeats that are due, and checks the work that is waiting for peers.
-    pub(super) fn on_heartbeat_timer(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(super) fn on_heartbeat_timer(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let due: Vec<NodeId> = self
             .peers
             .iter()
@@ -125,39 +125,39 @@ impl Replica {
             .collect();
         for node in due {
             if self.awaits_start_answer(node) {
-                self.send_startup_check(turn, node);
+                self.send_startup_check(step, node);
             }
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
         for shard in self.waited_for() {
-            self.request_missing_entries(turn, shard);
+            self.request_missing_entries(step, shard);
         }
-        self.push_again(turn);
-        self.resume_share_waiters(turn, None);
-        self.resume_forwarded_reads(turn);
-        self.refuse_unreachable(turn);
-        self.refuse_stale(turn);
-        self.schedule_heartbeats(turn);
+        self.push_again(step);
+        self.resume_share_waiters(step, None);
+        self.resume_forwarded_reads(step);
+        self.refuse_unreachable(step);
+        self.refuse_stale(step);
+        self.schedule_heartbeats(step);
     }
 
     pub(super) fn on_heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         hlc: Hlc,
         heartbeat: &Heartbeat,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let last = self.peers.get(&from).and_then(|peer| peer.last_ping);
         if last.is_some_and(|(last, _)| heartbeat.ping <= last) {
             return;
         }
-        if !self.on_heartbeat_evictions(turn, from, heartbeat) {
-            self.answer_outdated(turn, from, heartbeat);
+        if !self.on_heartbeat_evictions(step, from, heartbeat) {
+            self.answer_outdated(step, from, heartbeat);
             return;
         }
         for roster in &heartbeat.rosters {
-            self.learn_roster(turn, roster);
+            self.learn_roster(step, roster);
         }
         let is_partly_confirmed = heartbeat.remembers
             && !heartbeat.votes
@@ -190,8 +190,8 @@ impl Replica {
         // A heartbeat lists the log positions that have changed since an earlier heartbeat. Ignore the list if this node missed that
         // earlier heartbeat. This node then does not acknowledge (*echo*) the heartbeat, so the peer's next heartbeat lists all logs.
         if heartbeat.since <= processed {
-            self.apply_heartbeat(turn, from, heartbeat, hlc, sent_at);
-            self.end_lateness(turn, from);
+            self.apply_heartbeat(step, from, heartbeat, hlc, sent_at);
+            self.end_lateness(step, from);
         }
         if newly_lost {
             self.forget_replica(from);
@@ -200,9 +200,9 @@ impl Replica {
         // The peer has started voting as a Paxos acceptor. Store its store sequence, so that this node recognizes an older copy of the
         // peer's disk even after a crash.
         if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
-            self.store_seen_of(turn, from);
+            self.store_seen_of(step, from);
         }
-        self.after_heartbeat(turn, from, heartbeat);
-        self.request_new_store(turn);
+        self.after_heartbeat(step, from, heartbeat);
+        self.request_new_store(step);
     }
 }

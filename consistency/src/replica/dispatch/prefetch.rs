@@ -28,7 +28,7 @@ use crate::version::{Origin, Seq};
 
 use super::prefetch_reader::PrefetchReader;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::range_after;
 
 /// Ranges that are predicted for one step of a background task. Each range costs a round of loading, and a step passes many ranges
@@ -69,7 +69,7 @@ impl Replica {
                     Some(part) => {
                         let reader = self.listing_reader(part.limit, reads);
                         // The step reports a damaged record.
-                        let _ = self.list_local_entries(&Turn::new(now, &reader), request, &part);
+                        let _ = self.list_local_entries(&Step::new(now, &reader), request, &part);
                     }
                     None => {}
                 }
@@ -203,7 +203,7 @@ impl Replica {
             Message::ReadRange(request) => {
                 let reader = self.listing_reader(RANGE_RECORDS_FIRST, reads);
                 // The step reports a damaged record.
-                let _ = self.report_range(&Turn::new(now, &reader), request, None);
+                let _ = self.report_range(&Step::new(now, &reader), request, None);
             }
             Message::RangeReport(report) => {
                 for row in self.doubted_by(report) {
@@ -236,7 +236,7 @@ impl Replica {
                 let records = self.batches.index_rows;
                 let reader =
                     PrefetchReader::new(reads, records..=records, self.batches.index_bytes);
-                self.predict_index_pass(&Turn::new(now, &reader), *may_backfill);
+                self.predict_index_pass(&Step::new(now, &reader), *may_backfill);
             }
             TaskKind::Move => {
                 let ranges = self.next_deletions().take(TASK_RANGES_MAX);
@@ -296,18 +296,18 @@ impl Replica {
     fn prefetch_scan(&self, now: Now, request: &Request, scan: &Scan, reads: &mut dyn Prefetcher) {
         let reader = self.listing_reader(scan.limit, reads);
         // The step reports a damaged record.
-        let _ = self.read_page(&Turn::new(now, &reader), request, scan);
+        let _ = self.read_page(&Step::new(now, &reader), request, scan);
     }
 
     /// A page of a listing at level `strong`. This node also reports on that page as a voter.
     fn prefetch_range(&self, now: Now, query: &RangeQuery, reads: &mut dyn Prefetcher) {
         let reader = self.listing_reader(query.extent().2, reads);
-        let turn = Turn::new(now, &reader);
+        let step = Step::new(now, &reader);
         let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
         let omits = self.omits_dead_rows();
         let listed = match query {
-            RangeQuery::Scan(_) => self.list_strong(&turn, query, bytes_max, at, omits),
-            RangeQuery::Index(it) => self.list_strong_entries(&turn, it, bytes_max, at, omits),
+            RangeQuery::Scan(_) => self.list_strong(&step, query, bytes_max, at, omits),
+            RangeQuery::Index(it) => self.list_strong_entries(&step, it, bytes_max, at, omits),
         };
         // The step reports a damaged record.
         if let Ok((listing, _)) = listed
@@ -319,7 +319,7 @@ impl Replica {
                 query,
                 omission: None,
             };
-            let _ = self.report_range(&turn, &request, Some(&listing.rows));
+            let _ = self.report_range(&step, &request, Some(&listing.rows));
         }
     }
 

@@ -12,42 +12,42 @@ use crate::unstable::{Capability, Command, Reason, Refusal, Request};
 use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};
 use crate::replica::replies::{from_the_future, strong_level_name};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer, admission};
 
 impl Replica {
-    pub(super) fn on_request(&mut self, turn: &mut Turn<'_>, id: OpId, request: Request) {
+    pub(super) fn on_request(&mut self, step: &mut Step<'_>, id: OpId, request: Request) {
         let job = self.open_unwatched_job(Requester::Client(id), request);
         if self.jobs.len() > self.batches.caps.open_requests {
             self.refuse(
-                turn,
+                step,
                 job,
                 Reason::Overloaded,
                 "too many requests are in progress on this node; retry later",
             );
             return;
         }
-        self.serve(turn, job);
+        self.serve(step, job);
         self.watch_job(job);
     }
 
     /// Validates a request in progress (a *job*), and routes it to the node or subsystem that serves it.
-    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(super) fn serve(&mut self, step: &mut Step<'_>, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.restore_token();
         }
-        if !self.admits_stage(turn, id) {
+        if !self.admits_stage(step, id) {
             return;
         }
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         if matches!(job.request.command, Command::QueryIndex(_)) {
-            return self.serve_index_query(turn, id);
+            return self.serve_index_query(step, id);
         }
         let issued = job.request.request_id.map(|request| request.issued);
         let admitted = self.admit(&job.request);
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         if self.time.is_guess() && admitted.is_ok() && self.needs_timestamp(now, &job.request) {
             self.commit_time(now);
         }
@@ -59,14 +59,14 @@ impl Replica {
             _ => Ok(()),
         };
         if let Err(refusal) = admitted.and(known.map_err(|ahead| from_the_future(&ahead))) {
-            self.finish(turn, id, Err(refusal));
+            self.finish(step, id, Err(refusal));
             return;
         }
-        self.route_job(turn, id);
+        self.route_job(step, id);
     }
 
     /// Delays, forwards or rejects a valid request, or passes it to the subsystem for its level.
-    fn route_job(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    fn route_job(&mut self, step: &mut Step<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
@@ -76,56 +76,56 @@ impl Replica {
             job.request.retry_of.is_some(),
         );
         if is_retry && let Some(node) = first.or_else(|| self.redirect_retry(id)) {
-            self.forward_to_first_node(turn, id, node);
+            self.forward_to_first_node(step, id, node);
             return;
         }
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        if let Some(until) = self.held_until(turn.now.monotonic, &job.request) {
+        if let Some(until) = self.held_until(step.now.monotonic, &job.request) {
             self.membership.hold_back(id);
             self.set_timer(until, Timer::Answered);
             return;
         }
-        if job.request.shares_entry() && !self.may_share_entry(turn.now.monotonic, id, &job.request)
+        if job.request.shares_entry() && !self.may_share_entry(step.now.monotonic, id, &job.request)
         {
-            self.finish(turn, id, Err(shared_entry::not_shared()));
+            self.finish(step, id, Err(shared_entry::not_shared()));
             return;
         }
         if !self.serves_request(&job.request) {
-            if !self.refuse_repeated(turn, id) {
-                self.forward_to_holder(turn, id, shard);
+            if !self.refuse_repeated(step, id) {
+                self.forward_to_holder(step, id, shard);
             }
             return;
         }
         if let Some(refusal) = self.unreported_loss(job) {
-            turn.note(Note::SessionLost);
-            self.finish(turn, id, Err(refusal));
+            step.note(Note::SessionLost);
+            self.finish(step, id, Err(refusal));
             return;
         }
-        if let Some(node) = self.failover_target(turn.now.monotonic, id) {
-            self.forward(turn, id, node);
+        if let Some(node) = self.failover_target(step.now.monotonic, id) {
+            self.forward(step, id, node);
             return;
         }
         if let Some(refusal) = self.full_disk_refusal(id) {
-            self.forward_past_full_disk(turn, id, refusal);
+            self.forward_past_full_disk(step, id, refusal);
             return;
         }
-        if let Some(refusal) = self.cut_off_refusal(turn.now.monotonic, job) {
-            self.finish(turn, id, Err(refusal));
+        if let Some(refusal) = self.cut_off_refusal(step.now.monotonic, job) {
+            self.finish(step, id, Err(refusal));
             return;
         }
         match job.request.level {
-            Level::Strong => self.serve_strong(turn, id),
-            Level::Eventual | Level::Session if !self.covers_for(turn.now.monotonic, id, shard) => {
-                if !self.refuse_repeated(turn, id) {
-                    self.wait_for_session(turn, id, shard);
+            Level::Strong => self.serve_strong(step, id),
+            Level::Eventual | Level::Session if !self.covers_for(step.now.monotonic, id, shard) => {
+                if !self.refuse_repeated(step, id) {
+                    self.wait_for_session(step, id, shard);
                 }
             }
             Level::Eventual | Level::Session => {
-                self.withhold_lost_dependencies(turn.now.monotonic, id);
+                self.withhold_lost_dependencies(step.now.monotonic, id);
                 self.start_lifetimes(id);
-                self.serve_local(turn, id, shard);
+                self.serve_local(step, id, shard);
             }
         }
     }

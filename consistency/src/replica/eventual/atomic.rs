@@ -22,7 +22,7 @@ use crate::version::Dot;
 use crate::replica::Replica;
 use crate::replica::admission;
 use crate::replica::replies::strong_level_name;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// Validates each change separately, and then the atomic write as a whole.
 pub(crate) fn check(
@@ -153,7 +153,7 @@ impl Replica {
     /// Computes the row changes of an atomic write. Nothing is written yet, so an error in one change rejects all of them.
     pub(crate) fn all_changes(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         changes: &[Command],
         dot: Dot,
@@ -166,13 +166,13 @@ impl Replica {
                 continue;
             };
             if self.rules.broken(Mutant::AtomicTicks) {
-                hlc = self.clock.tick(turn.now);
+                hlc = self.clock.tick(step.now);
             }
             let mut part = alone(request, change);
             if self.rules.broken(Mutant::AtomicIgnoresTtl) {
                 part.ttl = None;
             }
-            let made = self.row_change(turn, &part, row, dot, hlc);
+            let made = self.row_change(step, &part, row, dot, hlc);
             let (change, _) = made.map_err(|refusal| numbered(number, refusal))?;
             all.push(change);
         }

@@ -31,7 +31,7 @@ use crate::version::{Ballot, Origin};
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::JobId;
 use crate::replica::replies::overflow;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Standing};
 
 /// Writes that wait for other nodes' shares.
@@ -51,7 +51,7 @@ impl Replica {
     /// the request `id` waits for them.
     pub(crate) fn has_enough_shares(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         command: &Command,
     ) -> Result<bool, Refusal> {
@@ -64,10 +64,10 @@ impl Replica {
                 continue;
             };
             let quota = self
-                .quota(turn, row)
-                .map_err(|damage| self.handle_damage(turn, damage))?;
+                .quota(step, row)
+                .map_err(|damage| self.handle_damage(step, damage))?;
             if self.own_share(row, &quota) < amount {
-                self.request_shares(turn, id, row.clone(), amount, &quota)?;
+                self.request_shares(step, id, row.clone(), amount, &quota)?;
                 return Ok(false);
             }
         }
@@ -83,8 +83,8 @@ impl Replica {
         takes.then(|| (row, amount.unsigned_abs()))
     }
 
-    pub(super) fn quota(&self, turn: &Turn<'_>, row: &Row) -> Result<Quota, Damaged> {
-        let record = self.record(turn, row)?;
+    pub(super) fn quota(&self, step: &Step<'_>, row: &Row) -> Result<Quota, Damaged> {
+        let record = self.record(step, row)?;
         Ok(self.logged_quota(row, record.as_ref().map(|it| &it.state)))
     }
 
@@ -170,7 +170,7 @@ impl Replica {
     /// Requests the missing amount from other replicas. Fails if their shares together are too small.
     fn request_shares(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         row: Row,
         amount: u64,
@@ -191,7 +191,7 @@ impl Replica {
         }
         let mut lacking = amount - self.own_share(&row, quota);
         let mut requests = Vec::new();
-        for (node, share) in self.nearest_shares(turn.now.monotonic, &row, quota) {
+        for (node, share) in self.nearest_shares(step.now.monotonic, &row, quota) {
             if lacking > 0 {
                 requests.push((node, share.min(lacking)));
                 lacking -= share.min(lacking);
@@ -208,18 +208,18 @@ impl Replica {
             );
             return Err(Refusal::not_applied(Reason::SharesUnreachable, message));
         }
-        turn.note(Note::SharesAsked);
+        step.note(Note::SharesAsked);
         let far = requests.iter().any(|(node, _)| !self.is_near(*node));
         if let Some(job) = self.jobs.get_mut(&id) {
             job.round_trips += u8::from(far);
         }
         for (node, amount) in requests {
             let row = row.clone();
-            self.send(turn, node, Message::AskShare { row, amount });
+            self.send(step, node, Message::AskShare { row, amount });
         }
         let taker = ShareWaiter {
             wanted: (row, amount),
-            requested_at: turn.now.monotonic,
+            requested_at: step.now.monotonic,
         };
         self.eventual.share_waiters.insert(id, taker);
         Ok(())
@@ -245,7 +245,7 @@ impl Replica {
 
     /// Resumes the waiting writes that can now succeed or fail, or whose request for shares is overdue. `shard` is the shard
     /// that has received entries, or `None` for a periodic check.
-    pub(crate) fn resume_share_waiters(&mut self, turn: &mut Turn<'_>, shard: Option<ShardId>) {
+    pub(crate) fn resume_share_waiters(&mut self, step: &mut Step<'_>, shard: Option<ShardId>) {
         let again = Duration::from_millis(SHARES_AGAIN_MS);
         let mut ready = Vec::new();
         for (id, taker) in &self.eventual.share_waiters {
@@ -253,18 +253,18 @@ impl Replica {
             if shard.is_some_and(|shard| shard != row.shard()) {
                 continue;
             }
-            let late = turn.now.monotonic >= taker.requested_at + again;
+            let late = step.now.monotonic >= taker.requested_at + again;
             let decided = |quota: Quota| {
                 let gone = quota.left().is_ok_and(|left| left.unsigned_abs() < *amount);
                 gone || self.own_share(row, &quota) >= *amount
             };
-            if late || self.quota(turn, row).is_ok_and(decided) {
+            if late || self.quota(step, row).is_ok_and(decided) {
                 ready.push(*id);
             }
         }
         for id in ready {
             self.eventual.share_waiters.remove(&id);
-            turn.emit(InternalEvent::Ready(id));
+            step.emit(InternalEvent::Ready(id));
         }
     }
 }
@@ -274,7 +274,7 @@ impl Replica {
     /// Handles a peer's request for shares.
     pub(crate) fn on_ask_share(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         row: Row,
         amount: u64,
@@ -286,11 +286,11 @@ impl Replica {
         if !shared || !is_quota || self.is_lost() {
             return;
         }
-        self.open_origin(turn);
-        let quota = match self.quota(turn, &row) {
+        self.open_origin(step);
+        let quota = match self.quota(step, &row) {
             Ok(quota) => quota,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
@@ -306,14 +306,14 @@ impl Replica {
             "a node must transfer only its own share"
         );
         if gift > 0 {
-            self.give_shares(turn, row, &quota, &[(from, gift)]);
+            self.give_shares(step, row, &quota, &[(from, gift)]);
         }
     }
 
     /// Transfers parts of this node's share to distinct other nodes, in one log entry. Transfers nothing if a total would overflow.
     pub(super) fn give_shares(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: Row,
         quota: &Quota,
         gifts: &[(NodeId, u64)],
@@ -321,7 +321,7 @@ impl Replica {
         if gifts.is_empty() {
             return;
         }
-        let origin = self.open_origin(turn);
+        let origin = self.open_origin(step);
         let mut change = Quota::default();
         for (to, amount) in gifts {
             let Ok(gift) = quota.giving(origin, *to, *amount) else {
@@ -334,7 +334,7 @@ impl Replica {
         };
         let shard = row.shard();
         let entry = Entry {
-            hlc: self.clock.tick(turn.now),
+            hlc: self.clock.tick(step.now),
             deps: Context::new(),
             request: None,
             changes: vec![Change {
@@ -344,6 +344,6 @@ impl Replica {
             }],
             extension: Bytes::new(),
         };
-        self.append(turn, shard, entry, Vec::new());
+        self.append(step, shard, entry, Vec::new());
     }
 }

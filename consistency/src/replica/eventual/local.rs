@@ -26,44 +26,44 @@ use crate::replica::listing::{Listing, Visited, shown_row, visit_page};
 use crate::replica::pending::JobId;
 use crate::replica::replies::{answer_at, overflow};
 use crate::replica::shard::PendingReply;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Serves a request. This replica must already have all writes in the request's session token.
-    pub(crate) fn serve_local(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
+    pub(crate) fn serve_local(&mut self, step: &mut Step<'_>, id: JobId, shard: ShardId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         let request = job.request.clone();
         let result = match &request.command {
             Command::Get(row) | Command::GetState(row) | Command::Intent(row, IntentStep::Read) => {
-                self.read_row(turn, &request, row)
+                self.read_row(step, &request, row)
             }
-            Command::Scan(scan) => self.serve_scan(turn, &request, scan, shard),
-            Command::QueryIndex(query) => self.read_index_page(turn, &request, query),
+            Command::Scan(scan) => self.serve_scan(step, &request, scan, shard),
+            Command::QueryIndex(query) => self.read_index_page(step, &request, query),
             _ => {
                 let mut parts = request.command.parts().iter();
                 let admitted = parts.try_for_each(|it| self.admit_merge(it));
-                match admitted.and_then(|()| self.write_row(turn, id, &request, shard)) {
+                match admitted.and_then(|()| self.write_row(step, id, &request, shard)) {
                     Ok(()) => return,
                     Err(refusal) => Err(refusal),
                 }
             }
         };
-        self.finish(turn, id, result);
+        self.finish(step, id, result);
     }
 
     fn read_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         row: &Row,
     ) -> Result<Reply, Refusal> {
         let record = self
-            .read_for_reply(turn, row)
-            .map_err(|damage| self.handle_damage(turn, damage))?;
+            .read_for_reply(step, row)
+            .map_err(|damage| self.handle_damage(step, damage))?;
         let state = record.as_ref().map(|r| &r.state);
-        let moment = self.moment_for(turn, request);
+        let moment = self.moment_for(step, request);
         let answer = match request.command {
             Command::GetState(_) => Answer::Read {
                 found: state.map_or(Found::Nothing, |it| Found::Value(it.to_record())),
@@ -78,7 +78,7 @@ impl Replica {
             .filter(|it| !(self.rules.broken(Mutant::RemovedElementNotInToken) && is_removed(it)))
             .map_or_else(Context::new, |r| self.context_of(r));
         self.add_expiry_to_token(&mut seen, state, moment);
-        Ok(self.local_reply(turn, request, answer, &seen, row.shard()))
+        Ok(self.local_reply(step, request, answer, &seen, row.shard()))
     }
 
     /// If a value has expired, adds its expiry time to the session token, so that the session also sees it as expired on other nodes.
@@ -90,11 +90,11 @@ impl Replica {
     }
 
     /// The time at which a request evaluates expiry. It is never earlier than a time that the session has seen.
-    fn moment_for(&self, turn: &Turn<'_>, request: &Request) -> Hlc {
+    fn moment_for(&self, step: &Step<'_>, request: &Request) -> Hlc {
         // Limit how far the hybrid clock may be ahead of the wall clock. A larger lead comes from a wrong wall clock
         // that has since been corrected.
-        let latest = Hlc::from_ms(turn.now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS);
-        let moment = self.clock.moment(turn.now).min(latest);
+        let latest = Hlc::from_ms(step.now.wall_ms).plus_ms(CLOCK_AHEAD_MAX_MS);
+        let moment = self.clock.moment(step.now).min(latest);
         moment.max(request.context.newest())
     }
 
@@ -109,42 +109,42 @@ impl Replica {
 
     fn serve_scan(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         scan: &Scan,
         shard: ShardId,
     ) -> Result<Reply, Refusal> {
         let (answer, seen, runs) = self
-            .read_page(turn, request, scan)
-            .map_err(|damage| self.handle_damage(turn, damage))?;
+            .read_page(step, request, scan)
+            .map_err(|damage| self.handle_damage(step, damage))?;
         self.remember_runs(RunKind::Local, runs);
-        Ok(self.local_reply(turn, request, answer, &seen, shard))
+        Ok(self.local_reply(step, request, answer, &seen, shard))
     }
 
     /// Makes the reads of this node's part of an index query. Also returns the runs of the entries of dead rows.
     pub(crate) fn list_local_entries(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &Request,
         query: &IndexQuery,
     ) -> Result<(Listing, RunFinder), Damaged> {
-        let (bytes_max, at) = (self.batches.listed_bytes, self.moment_for(turn, request));
+        let (bytes_max, at) = (self.batches.listed_bytes, self.moment_for(step, request));
         let skips = Some(self.skips(RunKind::Local, at));
-        self.list_entries(turn, query, bytes_max, at, skips, |_, _| Ok(true))
+        self.list_entries(step, query, bytes_max, at, skips, |_, _| Ok(true))
     }
 
     /// Reads this node's part of an index query.
     fn read_index_page(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         query: &IndexQuery,
     ) -> Result<Reply, Refusal> {
         let (mut listing, runs) = self
-            .list_local_entries(turn, request, query)
-            .map_err(|damage| self.handle_damage(turn, damage))?;
+            .list_local_entries(step, request, query)
+            .map_err(|damage| self.handle_damage(step, damage))?;
         self.drop_false_entries(query, &mut listing);
-        let moment = self.moment_for(turn, request);
+        let moment = self.moment_for(step, request);
         let mut seen = self.removals_before(query, listing.next.as_ref());
         seen.join(&runs.context());
         self.remember_runs(RunKind::Local, runs);
@@ -157,7 +157,7 @@ impl Replica {
             next: listing.next,
         };
         let mut reply = self.local_reply(
-            turn,
+            step,
             request,
             Answer::IndexPage(page),
             &seen,
@@ -166,7 +166,7 @@ impl Replica {
         let mut bounds = query
             .shards
             .iter()
-            .map(|it| self.staleness(turn.now.monotonic, *it));
+            .map(|it| self.staleness(step.now.monotonic, *it));
         reply.receipt.staleness =
             bounds.try_fold(Duration::ZERO, |oldest, it| Some(oldest.max(it?)));
         Ok(reply)
@@ -175,7 +175,7 @@ impl Replica {
     /// Reads one page of a scan. Also returns the timestamps that the page adds to the session token, and its runs of dead rows.
     pub(crate) fn read_page(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &Request,
         scan: &Scan,
     ) -> Result<(Answer, Context, RunFinder), Damaged> {
@@ -185,7 +185,7 @@ impl Replica {
             ..scan.clone()
         };
         let (mut rows, mut seen) = (Vec::new(), Context::new());
-        let moment = self.moment_for(turn, request);
+        let moment = self.moment_for(step, request);
         let mut runs = RunFinder::default();
         let visit = |visited: Visited<'_>| {
             let (row, record) = match visited {
@@ -210,7 +210,7 @@ impl Replica {
         };
         let (visited_max, bytes_max) = (self.batches.listed_rows, self.batches.listed_bytes);
         let skips = Some(self.skips(RunKind::Local, moment));
-        let unvisited = visit_page(turn, scan, visited_max, bytes_max, skips, visit)?
+        let unvisited = visit_page(step, scan, visited_max, bytes_max, skips, visit)?
             .filter(|_| rows.len() >= scan.limit || !self.rules.broken(Mutant::ShortPageEndsScan));
         let next = unvisited.as_ref().map(|key| scan.order.position_of(key));
         #[cfg(feature = "mutants")]
@@ -229,7 +229,7 @@ impl Replica {
 
     pub(crate) fn local_reply(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &Request,
         answer: Answer,
         seen: &Context,
@@ -246,11 +246,11 @@ impl Replica {
             // the stored bound, because a later timestamp would make even a read wait for a disk sync. A transaction takes its start time
             // from the read of its record, so that read needs the current time.
             hlc: match request.command.row().is_some_and(may_be_record) {
-                true => self.reply_hlc(turn),
+                true => self.reply_hlc(step),
                 false => self.clock.within_reserve(),
             },
             receipt: Receipt {
-                staleness: self.staleness(turn.now.monotonic, shard),
+                staleness: self.staleness(step.now.monotonic, shard),
                 replicas: vec![self.me.node],
                 regions: vec![self.me.region],
                 ..Receipt::default()
@@ -260,7 +260,7 @@ impl Replica {
 
     fn write_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         request: &Request,
         shard: ShardId,
@@ -269,21 +269,21 @@ impl Replica {
         let Some(row) = request.command.row() else {
             return Ok(());
         };
-        if (!request.shares_entry() && self.answer_retry(turn, id, request, row)?)
-            || !self.has_enough_shares(turn, id, &request.command)?
+        if (!request.shares_entry() && self.answer_retry(step, id, request, row)?)
+            || !self.has_enough_shares(step, id, &request.command)?
         {
             return Ok(());
         }
-        let origin = self.open_origin(turn);
+        let origin = self.open_origin(step);
         self.advance_clock(request.context.newest())?;
-        let mut hlc = self.clock.tick(turn.now);
+        let mut hlc = self.clock.tick(step.now);
         let seq = self.next_seq(shard, origin);
         let dot = Dot { origin, seq };
         let (changes, answer) = match &request.command {
-            _ if request.shares_entry() => self.shared_changes(turn, request, dot, &mut hlc)?,
-            Command::Atomic(_, parts) => self.all_changes(turn, request, parts, dot, hlc)?,
+            _ if request.shares_entry() => self.shared_changes(step, request, dot, &mut hlc)?,
+            Command::Atomic(_, parts) => self.all_changes(step, request, parts, dot, hlc)?,
             _ => {
-                let (change, answer) = self.row_change(turn, request, row, dot, hlc)?;
+                let (change, answer) = self.row_change(step, request, row, dot, hlc)?;
                 (vec![change], answer)
             }
         };
@@ -305,7 +305,7 @@ impl Replica {
         }
         let mut entry = self.own_entry(request, hlc, changes);
         entry.deps.mark_weak(weak_mark);
-        if self.was_deleted(turn, &request.command) {
+        if self.was_deleted(step, &request.command) {
             entry.changes.clear();
         }
         let reply = Reply {
@@ -314,7 +314,7 @@ impl Replica {
             context,
             hlc,
             receipt: Receipt {
-                staleness: self.staleness(turn.now.monotonic, shard),
+                staleness: self.staleness(step.now.monotonic, shard),
                 ..Receipt::default()
             },
         };
@@ -324,22 +324,22 @@ impl Replica {
             ack_regions: request.ack_regions,
             result: Ok(reply),
         };
-        self.append(turn, shard, entry, vec![waiting]);
+        self.append(step, shard, entry, vec![waiting]);
         Ok(())
     }
 
     /// Computes a request's change to one row, and the answer for the client.
     pub(crate) fn row_change(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         row: &Row,
         dot: Dot,
         hlc: Hlc,
     ) -> Result<(Change, Answer), Refusal> {
         let record = self
-            .record(turn, row)
-            .map_err(|damage| self.handle_damage(turn, damage))?;
+            .record(step, row)
+            .map_err(|damage| self.handle_damage(step, damage))?;
         let before = record.as_ref().map(|r| &r.state);
         let mut state = self.local_change(request, before, dot, hlc)?;
         if let State::Register(register) = &mut state
@@ -356,7 +356,7 @@ impl Replica {
             _ => state,
         };
         let (etag, total) = preview(before, &state);
-        turn.keep_row(row.clone(), record);
+        step.keep_row(row.clone(), record);
         let change = Change {
             row: row.clone(),
             state,

@@ -15,7 +15,7 @@ use crate::value::{Element, State};
 use crate::version::{Dot, Tag};
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Rejects a row of another cluster that some nodes of this cluster cannot decode yet. Such a row must not be logged or
@@ -63,7 +63,7 @@ impl Replica {
     /// check uses the shard's `retired` watermark, the time up to which tombstones have been collected. This node has applied all of the
     /// cluster's writes up to that time, except for lost writes. Any other write up to that time that is missing from the row must have
     /// been deleted.
-    pub(crate) fn was_deleted(&self, turn: &Turn<'_>, command: &Command) -> bool {
+    pub(crate) fn was_deleted(&self, step: &Step<'_>, command: &Command) -> bool {
         let Command::Merge(row, cluster, state) = command else {
             return false;
         };
@@ -73,7 +73,7 @@ impl Replica {
         let gone = held.watermarks.retired;
         let state = &self.merged_here(*cluster, state);
         let deleted = |it: Record| it.ends().is_some() && !state.beyond(Some(&it.state));
-        let record = self.record(turn, row).ok().flatten();
+        let record = self.record(step, row).ok().flatten();
         let is_there = record.is_some();
         if record.is_some_and(deleted) {
             return true;

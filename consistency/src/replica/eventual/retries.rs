@@ -27,7 +27,7 @@ use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::replies::{OTHER_LEVEL, unknown};
 use crate::replica::shard::PendingReply;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use bounded_map::{BoundedMap, HashedKey};
 
 /// The key is a session ID.
@@ -341,7 +341,7 @@ impl Replica {
 
     /// Rejects a write that would have to wait or be forwarded, if it may already have been accepted. Returns whether the
     /// request has ended.
-    pub(crate) fn refuse_repeated(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
+    pub(crate) fn refuse_repeated(&mut self, step: &mut Step<'_>, id: JobId) -> bool {
         let Some(request) = self.jobs.get(&id).map(|job| &job.request) else {
             return true;
         };
@@ -364,7 +364,7 @@ impl Replica {
             RetryStatus::Overtaken => OVERTAKEN,
             RetryStatus::Unclear(why) => why,
         };
-        self.finish(turn, id, Err(unknown(why)));
+        self.finish(step, id, Err(unknown(why)));
         true
     }
 
@@ -373,7 +373,7 @@ impl Replica {
     /// requests of its session were accepted while it waited.
     pub(crate) fn prepare_forwarded_write(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &mut Request,
         to: NodeId,
     ) -> Result<(), Refusal> {
@@ -392,7 +392,7 @@ impl Replica {
             RetryStatus::Here(..) => return Err(unknown(ACCEPTED_HERE)),
             RetryStatus::Unclear(why) => return Err(unknown(why)),
         }
-        let issued = self.clock.read(turn.now);
+        let issued = self.clock.read(step.now);
         let attempt = ForwardedAttempt {
             to,
             issued,
@@ -410,13 +410,13 @@ impl Replica {
     /// whether the request was such a retry.
     pub(crate) fn answer_retry(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         request: &Request,
         row: &Row,
     ) -> Result<bool, Refusal> {
         let shard = row.shard();
-        let Some((dot, known)) = self.recall(turn, request, row, shard)? else {
+        let Some((dot, known)) = self.recall(step, request, row, shard)? else {
             return Ok(false);
         };
         self.begun(id);
@@ -428,7 +428,7 @@ impl Replica {
         if self.rules.broken(Mutant::RetryIgnoresAckRegions) {
             waiting.ack_regions = 0;
         }
-        self.await_entry(turn, shard, dot, waiting);
+        self.await_entry(step, shard, dot, waiting);
         Ok(true)
     }
 
@@ -449,7 +449,7 @@ impl Replica {
     /// not known, so that no request is executed twice.
     fn recall(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         row: &Row,
         shard: ShardId,
@@ -472,11 +472,11 @@ impl Replica {
             RetryStatus::Overtaken => Err(unknown(OVERTAKEN)),
             RetryStatus::Unclear(why) => Err(unknown(why)),
             RetryStatus::Here(dot, answer, mut context) => {
-                turn.note(Note::RequestRecalled);
+                step.note(Note::RequestRecalled);
                 if self.rules.broken(Mutant::RepeatNotInToken) {
                     context = Context::new();
                 }
-                let reply = self.local_reply(turn, request, answer, &context, shard);
+                let reply = self.local_reply(step, request, answer, &context, shard);
                 Ok(Some((dot, reply)))
             }
         }

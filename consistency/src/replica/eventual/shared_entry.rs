@@ -29,7 +29,7 @@ use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::admission;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// The error after which the caller sends each put separately.
 pub(crate) fn not_shared() -> Refusal {
@@ -83,7 +83,7 @@ impl Replica {
     /// `hlc` is the timestamp of the first put, and is advanced to that of the last put.
     pub(super) fn shared_changes(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Request,
         dot: Dot,
         hlc: &mut Hlc,
@@ -114,10 +114,10 @@ impl Replica {
                 return Err(not_shared());
             }
             if !changes.is_empty() && !self.rules.broken(Mutant::SharedEntryRepeatsEtag) {
-                *hlc = self.clock.tick(turn.now);
+                *hlc = self.clock.tick(step.now);
             }
             let Ok((change, Answer::Written { etag, .. })) =
-                self.row_change(turn, &alone, row, dot, *hlc)
+                self.row_change(step, &alone, row, dot, *hlc)
             else {
                 return Err(not_shared());
             };

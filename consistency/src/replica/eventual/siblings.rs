@@ -14,7 +14,7 @@ use crate::version::Dot;
 
 use crate::replica::Replica;
 use crate::replica::replies::unwritable;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// The state that a command merges into a multi-value register, or `None` if the command is not such a write.
@@ -49,12 +49,12 @@ impl Replica {
     /// writes that precede the old position.
     pub(crate) fn rename_siblings(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         from: Dot,
         entry: &mut Entry,
     ) {
-        let origin = self.open_origin(turn);
+        let origin = self.open_origin(step);
         let to = (Actor::Origin(origin), self.next_seq(shard, origin));
         for change in &mut entry.changes {
             if let State::Siblings(siblings) = &mut change.state {

@@ -30,7 +30,7 @@ use crate::value::{Quota, State};
 
 use crate::replica::Replica;
 use crate::replica::eventual::EventualState;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::range_after;
 
 /// The quota rows that this node still has to check. A restart scans all rows, so none of this is stored.
@@ -103,23 +103,23 @@ fn transfers(shares: &BTreeMap<RegionId, u64>, home: RegionId, own: u64) -> Vec<
 
 impl Replica {
     /// Checks the quota rows that are due, and continues the scan.
-    pub(crate) fn spread_shares(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn spread_shares(&mut self, step: &mut Step<'_>) {
         if self.quota_keyspaces().next().is_none() || !self.may_spread() {
             self.eventual.spreading.receivers = None;
             return;
         }
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         self.note_receivers(now);
         let queue = self.eventual.spreading.queue.iter();
         let due = queue.filter(|(_, at)| **at <= now).map(|(row, _)| row);
         let due: Vec<Row> = due.take(self.batches.spread_rows).cloned().collect();
         for row in due {
             self.eventual.spreading.queue.remove(&row);
-            if let Err(damage) = self.spread_row(turn, row) {
-                self.handle_damage(turn, damage);
+            if let Err(damage) = self.spread_row(step, row) {
+                self.handle_damage(step, damage);
             }
         }
-        self.scan_quotas(turn);
+        self.scan_quotas(step);
     }
 
     /// The quota keyspaces that have more than one voting region. Read-only regions do not count.
@@ -157,16 +157,16 @@ impl Replica {
     }
 
     /// Transfers this node's part of its region's excess.
-    fn spread_row(&mut self, turn: &mut Turn<'_>, row: Row) -> Result<(), Damaged> {
+    fn spread_row(&mut self, step: &mut Step<'_>, row: Row) -> Result<(), Damaged> {
         if !self.serves(row.shard()) {
             return Ok(());
         }
         if self.is_collecting_shares(&row) {
             // A waiting write is collecting shares of this quota. A transfer would give them away, so check the row again later.
-            self.eventual.spreading.enqueue(&row, turn.now.monotonic);
+            self.eventual.spreading.enqueue(&row, step.now.monotonic);
             return Ok(());
         }
-        let quota = self.quota(turn, &row)?;
+        let quota = self.quota(step, &row)?;
         let regions = self.reachable_shares(&row, &quota);
         let shares: BTreeMap<RegionId, u64> =
             regions.iter().map(|(region, it)| (*region, it.0)).collect();
@@ -174,7 +174,7 @@ impl Replica {
         let amounts = transfers(&shares, self.me.region, own).into_iter();
         let to_node = |(region, amount): (RegionId, u64)| Some((regions.get(&region)?.1, amount));
         let gifts: Vec<(NodeId, u64)> = amounts.filter_map(to_node).collect();
-        self.give_shares(turn, row, &quota, &gifts);
+        self.give_shares(step, row, &quota, &gifts);
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl Replica {
     }
 
     /// Adds the next page of the scan to the queue.
-    fn scan_quotas(&mut self, turn: &mut Turn<'_>) {
+    fn scan_quotas(&mut self, step: &mut Step<'_>) {
         let spreading = &mut self.eventual.spreading;
         // The scan pauses only beyond the cap, and can exceed it by one page.
         if spreading.queue.is_full(self.batches.caps.spread_queue + 1) {
@@ -229,7 +229,7 @@ impl Replica {
             && shards > 0
             && let Some((shard, after)) = scan.take()
         {
-            scan = match self.scan_page(turn, shard, &after, &mut room) {
+            scan = match self.scan_page(step, shard, &after, &mut room) {
                 Some(last) => Some((shard, last)),
                 None => self
                     .next_quota_shard(Some(shard))
@@ -243,15 +243,15 @@ impl Replica {
     /// Queues about `room` bytes of the rows that follow `after`. Returns the last key that was read, if more rows may follow.
     fn scan_page(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         after: &Bytes,
         room: &mut usize,
     ) -> Option<Bytes> {
         let (from, to) = range_after(shard, after)?;
-        let (spreading, now) = (&mut self.eventual.spreading, turn.now.monotonic);
+        let (spreading, now) = (&mut self.eventual.spreading, step.now.monotonic);
         let mut last = None;
-        let read = turn.scan(Family::Data, &from, &to, &mut |key, record| {
+        let read = step.scan(Family::Data, &from, &to, &mut |key, record| {
             *room = room.saturating_sub(key.len() + record.len());
             let key = Bytes::copy_from_slice(key);
             if let Some(row) = Row::from_bytes(key.clone()).filter(|it| !it.is_internal()) {
@@ -266,7 +266,7 @@ impl Replica {
         if let Err(damage) = read {
             // Continue after the damaged row. Its repair changes the row, which adds it to the queue.
             last = (damage.key > *after).then(|| damage.key.clone());
-            self.handle_damage(turn, damage);
+            self.handle_damage(step, damage);
         }
         last
     }

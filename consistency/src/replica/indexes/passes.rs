@@ -15,7 +15,7 @@ use crate::limits::indexes::INDEX_PAUSE_MS;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::replica::listing::decode_row;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::session::Context;
 use crate::unstable::TaskKind;
@@ -58,21 +58,21 @@ impl Replica {
     }
 
     /// Starts the passes that a restart or damage has left, and folds old markers.
-    pub(crate) fn maintain_indexes(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn maintain_indexes(&mut self, step: &Step<'_>) {
         self.fold_closed_markers();
         self.indexes.stalled.clear();
-        self.schedule_index_pass(turn.now.monotonic + Duration::from_millis(INDEX_PAUSE_MS));
+        self.schedule_index_pass(step.now.monotonic + Duration::from_millis(INDEX_PAUSE_MS));
     }
 
     /// Makes the reads of the next step, for a prediction. It omits the entries of a backfill, because parsing is most of the work.
-    pub(crate) fn predict_index_pass(&self, turn: &Turn<'_>, may_backfill: bool) {
-        self.read_index_pass(turn, may_backfill, false);
+    pub(crate) fn predict_index_pass(&self, step: &Step<'_>, may_backfill: bool) {
+        self.read_index_pass(step, may_backfill, false);
     }
 
     /// Reads the next page of a pass.
     fn read_index_pass(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         may_backfill: bool,
         needs_entries: bool,
     ) -> Option<PassPage> {
@@ -89,8 +89,8 @@ impl Replica {
             damage: None,
         };
         let read = match page.is_backfill {
-            true => self.read_backfill(turn, stored, from, needs_entries, &mut page),
-            false => self.read_sweep(turn, stored, from, &mut page),
+            true => self.read_backfill(step, stored, from, needs_entries, &mut page),
+            false => self.read_sweep(step, stored, from, &mut page),
         };
         if let Err(damage) = read {
             // A backfill must not pass a damaged row, which may need an entry. A damaged entry is deleted, so a sweep continues after it.
@@ -108,14 +108,14 @@ impl Replica {
 
     fn read_backfill(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         stored: &StoredIndex,
         from: &Bytes,
         needs_entries: bool,
         page: &mut PassPage,
     ) -> Result<(), Damaged> {
         let (prefix, mut bytes, mut damage) = (&stored.index.key_prefix, 0, None);
-        turn.scan(
+        step.scan(
             Family::Data,
             from,
             stored.rows().end(),
@@ -146,13 +146,13 @@ impl Replica {
 
     fn read_sweep(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         stored: &StoredIndex,
         from: &Bytes,
         page: &mut PassPage,
     ) -> Result<(), Damaged> {
         let mut entries = Vec::new();
-        let scanned = turn.scan(Family::Data, from, stored.entries().end(), &mut |key, _| {
+        let scanned = step.scan(Family::Data, from, stored.entries().end(), &mut |key, _| {
             if entries.len() >= self.batches.index_rows {
                 page.next = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
@@ -171,7 +171,7 @@ impl Replica {
                 continue;
             };
             // The repair of a damaged row starts another sweep.
-            let Ok(record) = turn.decoded_row(&row) else {
+            let Ok(record) = step.decoded_row(&row) else {
                 continue;
             };
             let value = record.as_ref().and_then(|it| it.state.bytes());
@@ -185,8 +185,8 @@ impl Replica {
     }
 
     /// Runs one step of a pass.
-    pub(crate) fn continue_index_pass(&mut self, turn: &mut Turn<'_>, may_backfill: bool) {
-        let Some(mut page) = self.read_index_pass(turn, may_backfill, true) else {
+    pub(crate) fn continue_index_pass(&mut self, step: &mut Step<'_>, may_backfill: bool) {
+        let Some(mut page) = self.read_index_pass(step, may_backfill, true) else {
             return;
         };
         let id = page.index;
@@ -196,32 +196,32 @@ impl Replica {
         if page.is_backfill {
             for entry in page.entries {
                 self.split_runs(&entry, None);
-                turn.put(Family::Data, entry, Bytes::new());
+                step.put(Family::Data, entry, Bytes::new());
             }
             *self.indexes.backfilled_rows.entry(id).or_default() += page.rows;
-            self.indexes.update(turn, id, |it| it.backfill = page.next);
+            self.indexes.update(step, id, |it| it.backfill = page.next);
             // The rows may have had other values before the index existed.
             if !self.rules.broken(Mutant::BackfillLeavesIndexFloor) {
-                self.raise_index_floor(turn, id.keyspace, &page.context);
+                self.raise_index_floor(step, id.keyspace, &page.context);
             }
         } else {
             page.entries
                 .into_iter()
-                .for_each(|it| turn.delete(Family::Data, it));
-            self.indexes.update(turn, id, |it| it.sweep = page.next);
-            self.forget_swept_index(turn, id);
+                .for_each(|it| step.delete(Family::Data, it));
+            self.indexes.update(step, id, |it| it.sweep = page.next);
+            self.forget_swept_index(step, id);
         }
         if let Some(damage) = page.damage {
             if !is_index_entry(&damage.key) {
                 self.indexes.stalled.insert(id);
             }
-            self.handle_damage(turn, damage);
+            self.handle_damage(step, damage);
         }
-        self.schedule_index_pass(turn.now.monotonic + Duration::from_millis(INDEX_PAUSE_MS));
+        self.schedule_index_pass(step.now.monotonic + Duration::from_millis(INDEX_PAUSE_MS));
     }
 
     /// Deletes the records of a dropped index that has no more entries.
-    fn forget_swept_index(&mut self, turn: &mut Turn<'_>, id: IndexId) {
+    fn forget_swept_index(&mut self, step: &mut Step<'_>, id: IndexId) {
         let indexes = &mut self.indexes;
         if !indexes
             .stored
@@ -232,10 +232,10 @@ impl Replica {
         }
         indexes.stored.remove(&id);
         indexes.backfilled_rows.remove(&id);
-        turn.delete(Family::Meta, layout::index(id.keyspace, id.number));
+        step.delete(Family::Meta, layout::index(id.keyspace, id.number));
         if indexes.of(id.keyspace).next().is_none() {
             indexes.removals.remove(&id.keyspace);
-            turn.delete(Family::Meta, layout::index_contexts(id.keyspace));
+            step.delete(Family::Meta, layout::index_contexts(id.keyspace));
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 use crate::replica::summaries::SummaryAudit;
 use crate::session::Context;
@@ -72,11 +72,11 @@ impl Removals {
         );
     }
 
-    fn raise_bound(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, context: &Context) {
+    fn raise_bound(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId, context: &Context) {
         let before = self.bound.clone();
         self.bound.join(context);
         if self.bound != before {
-            turn.store(Family::Meta, layout::index_contexts(keyspace), &self.bound);
+            step.store(Family::Meta, layout::index_contexts(keyspace), &self.bound);
         }
     }
 
@@ -98,7 +98,7 @@ impl Replica {
     /// Leaves markers for the entries that a row does not have anymore.
     pub(super) fn mark_removals(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         entries: Vec<Bytes>,
         record: &Record,
@@ -112,7 +112,7 @@ impl Replica {
         // The bound is stored with every removal, so its list of nodes must stay short.
         self.sessions.confirmed.shorten(&mut removals.bound);
         if !self.rules.broken(Mutant::MarkersLostAtRestart) {
-            removals.raise_bound(turn, keyspace, &context);
+            removals.raise_bound(step, keyspace, &context);
         }
         for entry in entries {
             let bytes = entry.len() + MARKER_BYTES;
@@ -141,21 +141,21 @@ impl Replica {
     }
 
     /// Raises the floor for a row that was copied from another replica, which may have skipped values of the row.
-    pub(crate) fn note_copied_row(&mut self, turn: &mut Turn<'_>, row: &Row, record: &Record) {
+    pub(crate) fn note_copied_row(&mut self, step: &mut Step<'_>, row: &Row, record: &Record) {
         if self.indexes.covers(row) && !self.rules.broken(Mutant::CopyLeavesIndexFloor) {
-            self.raise_index_floor(turn, row.shard().keyspace, &record.context());
+            self.raise_index_floor(step, row.shard().keyspace, &record.context());
         }
     }
 
     pub(super) fn raise_index_floor(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         keyspace: KeyspaceId,
         context: &Context,
     ) {
         if let Some(removals) = self.indexes.removals.get_mut(&keyspace) {
             removals.floor.join(context);
-            removals.raise_bound(turn, keyspace, context);
+            removals.raise_bound(step, keyspace, context);
         }
     }
 

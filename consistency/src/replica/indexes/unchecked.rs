@@ -15,7 +15,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::record::transaction::TransactionNumber;
 use crate::record::{Change, Entry, Record};
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::version::Ballot;
 
 /// The numbers of the queued rows in each keyspace.
@@ -54,28 +54,28 @@ pub(crate) fn has_unchecked_value(record: &Record) -> bool {
 impl Replica {
     /// Queues a row if a unique index covers it. Other rows are always written without transactions, and would keep the queue from
     /// becoming empty.
-    pub(crate) fn queue_unchecked_row(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn queue_unchecked_row(&mut self, step: &mut Step<'_>, row: &Row) {
         if !self.barriers.covers(row) || self.rules.broken(Mutant::UncheckedRowNotQueued) {
             return;
         }
         let keyspace = row.shard().keyspace;
         // A new queue starts at the current time, so that a late confirmation for an earlier queue removes nothing.
-        let first = self.clock.tick(turn.now).0;
+        let first = self.clock.tick(step.now).0;
         let queues = &mut self.indexes.unchecked.0;
         let queue = queues.entry(keyspace).or_insert(first..first);
-        turn.store(Family::Meta, layout::unchecked(keyspace, queue.end), row);
+        step.store(Family::Meta, layout::unchecked(keyspace, queue.end), row);
         queue.end += 1;
     }
 
     /// Removes the queued rows up to a number.
-    pub(crate) fn on_rows_checked(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, last: u64) {
+    pub(crate) fn on_rows_checked(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId, last: u64) {
         let queues = &mut self.indexes.unchecked.0;
         let Some(queue) = queues.get_mut(&keyspace) else {
             return;
         };
         let checked = queue.clone().take_while(|it| *it <= last);
         for number in checked.take(SCAN_ROWS_MAX) {
-            turn.delete(Family::Meta, layout::unchecked(keyspace, number));
+            step.delete(Family::Meta, layout::unchecked(keyspace, number));
             queue.start = number + 1;
         }
         if queue.is_empty() {

@@ -16,7 +16,7 @@ use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::dead_runs::{Run, RunFinder, Skips};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 struct Entry<'a> {
     key: Bytes,
@@ -54,7 +54,7 @@ impl Replica {
     /// `may_omit` allows that. The values are not parsed, so the result needs [`Replica::drop_false_entries`].
     pub(crate) fn list_entries(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         query: &IndexQuery,
         bytes_max: usize,
         at: Hlc,
@@ -79,7 +79,7 @@ impl Replica {
             let mut left = query.limit.saturating_sub(done.counted).max(done.dead_rows);
             let (mut batch, mut bytes) = (Vec::new(), done.key_bytes);
             has_more = false;
-            turn.scan_ordered(Family::Data, &from, &to, query.order, &mut |key, _| {
+            step.scan_ordered(Family::Data, &from, &to, query.order, &mut |key, _| {
                 let run = skips.and_then(|it| it.run_of_entry(key));
                 let row = stored.row_of(key);
                 let entry = Entry {
@@ -114,12 +114,12 @@ impl Replica {
                 done.key_bytes += entry.key.len();
                 let passed = match entry.run {
                     Some(run) => {
-                        turn.depend_on(Family::Data, &run.keys.start, &run.keys.end);
+                        step.depend_on(Family::Data, &run.keys.start, &run.keys.end);
                         done.follows_dead_row = true;
                         Some(run.clone())
                     }
                     None => {
-                        self.pass_entry(turn, &entry, at, &may_omit, &mut done, &mut listing)?
+                        self.pass_entry(step, &entry, at, &may_omit, &mut done, &mut listing)?
                     }
                 };
                 runs.pass(passed.as_ref());
@@ -136,7 +136,7 @@ impl Replica {
     /// Reads the row of an entry, and lists it or returns the entry as a run.
     fn pass_entry(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         entry: &Entry<'_>,
         at: Hlc,
         may_omit: &impl Fn(&Row, &Record) -> Result<bool, Damaged>,
@@ -148,7 +148,7 @@ impl Replica {
         let Some(row) = entry.row.as_ref().filter(|_| is_needed) else {
             return Ok(None);
         };
-        let record = match self.record(turn, row) {
+        let record = match self.record(step, row) {
             Ok(Some(record)) => record,
             Err(damage) if entry.is_wanted => return Err(damage),
             Ok(None) | Err(_) => {

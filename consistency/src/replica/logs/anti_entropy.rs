@@ -32,7 +32,7 @@ use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::peer::{LaggingShard, PullPurpose};
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_run;
 use crate::replica::tally::group_of;
 
@@ -48,34 +48,34 @@ impl Shard {
 
 impl Replica {
     /// One digest of the vectors of all shards shared with a peer.
-    pub(crate) fn vectors_digest(&mut self, turn: &Turn<'_>, peer: NodeId) -> u64 {
-        let digests = self.group_digests(turn, peer);
+    pub(crate) fn vectors_digest(&mut self, step: &Step<'_>, peer: NodeId) -> u64 {
+        let digests = self.group_digests(step, peer);
         let bytes: Vec<u8> = digests.into_iter().flat_map(u64::to_be_bytes).collect();
         xxhash_rust::xxh3::xxh3_64(&bytes)
     }
 
-    fn group_digests(&mut self, turn: &Turn<'_>, peer: NodeId) -> [u64; EXCHANGE_GROUPS] {
-        self.count_moved(turn);
+    fn group_digests(&mut self, step: &Step<'_>, peer: NodeId) -> [u64; EXCHANGE_GROUPS] {
+        self.count_moved(step);
         let peer = self.peers.get(&peer);
         peer.map_or([0; EXCHANGE_GROUPS], |peer| peer.digests)
     }
 
     /// Starts an exchange with a peer whose digest differs, at most once per idle heartbeat interval.
-    pub(crate) fn begin_exchange(&mut self, turn: &mut Turn<'_>, with: NodeId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn begin_exchange(&mut self, step: &mut Step<'_>, with: NodeId) {
+        let now = step.now.monotonic;
         let Some(peer) = self.peers.get_mut(&with).filter(|p| p.exchange_at <= now) else {
             return;
         };
         peer.exchange_at = now + Duration::from_millis(HEARTBEAT_IDLE_MS);
-        let mut digests = self.group_digests(turn, with).to_vec();
+        let mut digests = self.group_digests(step, with).to_vec();
         // Change streams at level `stable` deliver only the writes that every replica has. After an operator evicts a region, these
         // streams wait until the peer confirms that it has the evicted region's entries. The peer's log positions are that confirmation,
         // but the peer sends them only for groups whose digests differ. So invert the digest of each group with unconfirmed entries.
         for group in self.groups_with_unconfirmed_evicted_logs(with) {
             digests[group] = !digests[group];
         }
-        turn.note(Note::Exchanged);
-        self.send(turn, with, Message::ExchangeRequest { digests });
+        step.note(Note::Exchanged);
+        self.send(step, with, Message::ExchangeRequest { digests });
     }
 
     /// The groups of shards in which a peer has not confirmed that it holds the entries of evicted nodes, whose region an operator has
@@ -104,11 +104,11 @@ impl Replica {
     /// reply continues where this reply ends, so that every shard is eventually covered.
     pub(crate) fn on_exchange_request(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         digests: &[u64],
     ) {
-        let own = self.group_digests(turn, from);
+        let own = self.group_digests(step, from);
         if digests.len() != own.len() {
             return;
         }
@@ -137,13 +137,13 @@ impl Replica {
         if let (Some((last, _)), Some(peer)) = (vectors.last(), self.peers.get_mut(&from)) {
             peer.shown = Some(*last);
         }
-        self.send(turn, from, Message::ExchangeReply { vectors });
+        self.send(step, from, Message::ExchangeReply { vectors });
     }
 
     /// Pulls the shards in which the peer's version vectors are ahead, starting with the largest lag.
     pub(crate) fn on_exchange_reply(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vectors: Vec<(ShardId, Vec<Prefix>)>,
     ) {
@@ -155,24 +155,24 @@ impl Replica {
             let behind = |p: &Prefix| p.seq.saturating_sub(held.applied(p.origin));
             let lag = prefixes.iter().map(behind).fold(0, Seq::saturating_add);
             for prefix in prefixes {
-                self.learn_held(turn, from, shard, prefix);
+                self.learn_held(step, from, shard, prefix);
             }
             if lag > 0 {
                 lags.push((shard, lag));
             }
         }
-        self.catch_up(turn, from, lags);
+        self.catch_up(step, from, lags);
     }
 
     /// Records how far a peer is ahead in these shards, and starts as many pulls as the limit allows. A shard that is being
     /// pulled from another peer waits for that reply, because both peers would send the same entries between regions.
     pub(crate) fn catch_up(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         lags: impl IntoIterator<Item = (ShardId, Seq)>,
     ) {
-        let now = self.pull_clock(turn);
+        let now = self.pull_clock(step);
         for (shard, lag) in lags {
             // Queue no pull for a shard whose rows are being copied, because that copy uses only the nearest replica.
             if !self.is_copying(shard)
@@ -187,28 +187,28 @@ impl Replica {
         while let Some(peer) = self.peers.get_mut(&from)
             && let Some(shard) = peer.next_lag(now, &being_pulled, &self.batches.caps)
         {
-            self.pull(turn, from, shard, PullPurpose::Repair);
+            self.pull(step, from, shard, PullPurpose::Repair);
         }
     }
 
     /// After a pull of a shard has been answered, starts the queued pulls from other peers that are ahead in that shard.
-    pub(crate) fn pull_from_other_peers(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn pull_from_other_peers(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let ahead = self
             .peers
             .iter()
             .filter(|(_, peer)| peer.is_ahead_in(shard));
         let ahead: Vec<NodeId> = ahead.map(|(node, _)| *node).collect();
         for node in ahead {
-            self.catch_up(turn, node, None);
+            self.catch_up(step, node, None);
         }
     }
 
     /// The current time, for timing out pulls.
-    fn pull_clock(&self, turn: &Turn<'_>) -> Duration {
+    fn pull_clock(&self, step: &Step<'_>) -> Duration {
         if self.rules.broken(Mutant::PullNotRepeated) {
             return Duration::ZERO;
         }
-        turn.now.monotonic
+        step.now.monotonic
     }
 
     pub(crate) fn prefixes(&self, shard: ShardId) -> Vec<Prefix> {
@@ -226,15 +226,15 @@ impl Replica {
     /// Requests the entries beyond the local version vector from a peer, unless too many pulls are in flight.
     pub(crate) fn pull(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         purpose: PullPurpose,
     ) {
-        if self.copies_too_fast(turn.now.monotonic, shard) {
+        if self.copies_too_fast(step.now.monotonic, shard) {
             return;
         }
-        let now = self.pull_clock(turn);
+        let now = self.pull_clock(step);
         let (peer, caps) = (self.peers.get_mut(&from), &self.batches.caps);
         if !peer.is_some_and(|peer| peer.may_pull_shard(shard, now, purpose, caps)) {
             return;
@@ -243,8 +243,8 @@ impl Replica {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.begin_pull(shard, &have, now, purpose);
         }
-        turn.note(Note::Pulled);
-        let after = self.page_wanted(turn, shard, from);
+        step.note(Note::Pulled);
+        let after = self.page_wanted(step, shard, from);
         let known = self.shards.get(&shard).map(|held| held.watermarks.retired);
         let pull = Message::Pull {
             shard,
@@ -252,13 +252,13 @@ impl Replica {
             after,
             retired: known.filter(|_| self.is_lost() || self.is_learner(shard)),
         };
-        self.send(turn, from, pull);
+        self.send(step, from, pull);
     }
 
     /// Returns the stored entries beyond the positions in `have`, and whether more remain than fit into one reply.
     pub(crate) fn entries_beyond(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         have: &BTreeMap<Origin, Seq>,
     ) -> Result<(Vec<Run>, bool), Damaged> {
@@ -268,21 +268,21 @@ impl Replica {
             let held = log.dropped < first && first <= log.applied;
             held.then_some((*origin, first..=log.applied))
         });
-        read_runs(turn, shard, missing, self.batches.pull_bytes)
+        read_runs(step, shard, missing, self.batches.pull_bytes)
     }
 
     /// Replies to a pull with these entries.
     pub(crate) fn send_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         runs: Vec<Run>,
         more: bool,
     ) {
-        let statements = self.statements(turn, shard);
+        let statements = self.statements(step, shard);
         self.send(
-            turn,
+            step,
             from,
             Message::Entries {
                 shard,
@@ -292,15 +292,15 @@ impl Replica {
             },
         );
         // Send a heartbeat after the last entries. The connection preserves order, so the peer can advance its closed timestamp at once.
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         if !more && !self.peers.get(&from).is_none_or(|p| p.just_sent(now)) {
-            turn.emit(InternalEvent::HeartbeatDue(from));
+            step.emit(InternalEvent::HeartbeatDue(from));
         }
     }
 
     /// The closed timestamp of each writer of a shard, with the log positions that it depends on.
-    pub(crate) fn statements(&mut self, turn: &Turn<'_>, shard: ShardId) -> Vec<Statement> {
-        let own = self.clock.read(turn.now);
+    pub(crate) fn statements(&mut self, step: &Step<'_>, shard: ShardId) -> Vec<Statement> {
+        let own = self.clock.read(step.now);
         let Some(held) = self.shards.get(&shard) else {
             return Vec::new();
         };
@@ -324,7 +324,7 @@ impl Replica {
     /// Handles the reply to a pull.
     pub(crate) fn on_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         runs: Vec<Run>,
@@ -339,17 +339,17 @@ impl Replica {
             .filter(|run| !run.entries.is_empty() && peer.is_pulling(shard, run.origin, run.first))
             .map(|run| (run.origin, run.first))
             .collect();
-        let pull = peer.end_pull(shard, turn.now.monotonic);
+        let pull = peer.end_pull(shard, step.now.monotonic);
         let bytes = runs.iter().flat_map(|it| &it.entries).map(Bytes::len);
-        self.note_copied(turn.now.monotonic, shard, bytes.sum());
+        self.note_copied(step.now.monotonic, shard, bytes.sum());
         let before = self.applied_in(shard);
         for run in runs {
             let origin = run.origin;
-            self.take_committed(turn, shard, run);
-            self.acknowledge(turn, shard, origin);
+            self.take_committed(step, shard, run);
+            self.acknowledge(step, shard, origin);
         }
         let whole = self.adopt_statements(shard, &statements) && !more;
-        self.progressed(turn, shard);
+        self.progressed(step, shard);
         // Pull again only after progress. Otherwise, entries that this node rejects would be requested in an endless loop. The next
         // exchange requests them again. A requested entry also counts if a late push has applied it before the reply arrived. A duplicate
         // of an earlier reply does not count, because the pull in flight has not requested its entries.
@@ -359,15 +359,15 @@ impl Replica {
         let has_requested =
             requested.iter().any(is_applied) && !self.rules.broken(Mutant::OvertakenReplyEndsPulls);
         if more && (self.applied_in(shard) > before || has_requested) {
-            self.pull(turn, from, shard, pull.unwrap_or(PullPurpose::Repair));
+            self.pull(step, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
             // This node now has all of the peer's data for the shard: the reply answers a pull that this node has sent since it started,
             // and no entry is missing up to the positions that the peer has reported.
-            turn.emit(InternalEvent::Fetched(from, shard));
+            step.emit(InternalEvent::Fetched(from, shard));
         }
-        self.catch_up(turn, from, None);
+        self.catch_up(step, from, None);
         if !more {
-            self.pull_from_other_peers(turn, shard);
+            self.pull_from_other_peers(step, shard);
         }
     }
 
@@ -408,7 +408,7 @@ impl Replica {
 
     /// Handles an advance of a shard's version vector. Records which peers this node has caught up with, and wakes the requests that wait
     /// for entries of the shard.
-    pub(crate) fn progressed(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn progressed(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
@@ -418,7 +418,7 @@ impl Replica {
                 peer.behind.remove(&shard);
             }
         }
-        turn.emit(InternalEvent::Progressed(shard));
+        step.emit(InternalEvent::Progressed(shard));
     }
 
     /// Stops waiting for entries that a node announced but that no longer exist, because the node's logs have since been shortened.
@@ -437,7 +437,7 @@ impl Replica {
 
 /// Reads about `budget` bytes of the given entries. Also returns whether more entries remain.
 fn read_runs(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     shard: ShardId,
     missing: impl Iterator<Item = (Origin, RangeInclusive<Seq>)>,
     mut budget: usize,
@@ -450,7 +450,7 @@ fn read_runs(
             break;
         }
         let wanted = seqs.end() - seqs.start() + 1;
-        let run = read_run(turn, shard, origin, seqs, &mut budget)?;
+        let run = read_run(step, shard, origin, seqs, &mut budget)?;
         more |= (run.entries.len() as Seq) < wanted;
         runs.push(run);
     }

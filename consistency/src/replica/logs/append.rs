@@ -1,9 +1,9 @@
 //! Appends entries to the node's own logs, and commits them in the region. This file also receives pushed entries and
 //! acknowledgements.
 //!
-//! A new entry becomes durable with the other store writes of the *step*, the handling of the current event. If the region has one replica
-//! of the shard, that commits the entry. Otherwise, the node pushes the entry to the region's other replicas, and commits it when a
-//! majority has stored it durably. Only then does the node apply the entry, reply to the client and ship the entry to other regions.
+//! A new entry becomes durable with the other store writes of the step. If the region has one replica of the shard, that commits the entry.
+//! Otherwise, the node pushes the entry to the region's other replicas, and commits it when a majority has stored it durably. Only then
+//! does the node apply the entry, reply to the client and ship the entry to other regions.
 //!
 //! To *ship* an entry is to push it to other regions. A node's *neighbours* are the other replicas of the shard in its region. A *term* is
 //! a period in which the node appends under one ballot. When a term ends, the region decides where the node's logs end, and uncommitted
@@ -33,7 +33,7 @@ use crate::replica::own_entries::OwnEntry;
 use crate::replica::peer::Peer;
 use crate::replica::pending::Jobs;
 use crate::replica::shard::{PendingReply, PushProgress, Shard};
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::{Replica, Standing};
 
 const WRITE_ABANDONED: &str = "this node detected that it had lost data before the write was replicated within its region; read \
@@ -43,16 +43,16 @@ impl Replica {
     /// Appends an entry to this node's log of a shard. The `waiting` replies are sent once the entry is durable in enough regions.
     pub(crate) fn append(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         entry: Entry,
         waiting: Vec<PendingReply>,
     ) {
         if self.is_append_blocked(shard) {
-            self.refuse_abandoned_writes(turn, waiting);
+            self.refuse_abandoned_writes(step, waiting);
             return;
         }
-        let origin = self.open_origin(turn);
+        let origin = self.open_origin(step);
         self.note_assigned(shard);
         self.membership.note_own_entry(entry.first_hlc());
         let me = self.me.node;
@@ -72,7 +72,7 @@ impl Replica {
         log.bytes += record.len() as u64;
         let (seq, applied) = (log.logged, log.applied);
         let dot = Dot { origin, seq };
-        turn.put(
+        step.put(
             Family::Log,
             layout::entry(shard, origin, seq),
             record.clone(),
@@ -81,36 +81,36 @@ impl Replica {
         let own = OwnEntry { seq, entry, record };
         if alone && applied + 1 == seq {
             // Fast path for most entries: the write itself commits the entry, so it is never tracked as uncommitted.
-            return self.commit(turn, shard, origin, &[own]);
+            return self.commit(step, shard, origin, &[own]);
         }
         self.logs
             .uncommitted
             .insert(own.entry.first_hlc(), shard, dot, own.record.len());
-        turn.move_log(shard, origin);
+        step.move_log(shard, origin);
         held.uncommitted.push(origin, own);
         if alone {
-            self.commit_own(turn, shard, origin, seq);
+            self.commit_own(step, shard, origin, seq);
         } else {
-            self.push(turn, shard, origin);
+            self.push(step, shard, origin);
         }
     }
 
     /// Fails the requests that wait for an entry that this node will not commit.
     pub(crate) fn refuse_abandoned_writes(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         waiting: impl IntoIterator<Item = PendingReply>,
     ) {
         for waiting in waiting {
             let refusal = Refusal::maybe_applied(Reason::AwaitingReadmission, WRITE_ABANDONED);
-            self.finish(turn, waiting.job, Err(refusal));
+            self.finish(step, waiting.job, Err(refusal));
         }
     }
 
     /// Delays a reply until an entry that this node appended earlier is durable in the requested regions.
     pub(crate) fn await_entry(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         dot: Dot,
         waiting: PendingReply,
@@ -119,19 +119,19 @@ impl Replica {
             return;
         };
         wait_for(&mut self.jobs, held, dot, vec![waiting]);
-        self.release(turn, shard, dot.origin, dot.seq..=dot.seq);
-        self.ship_again(turn, shard, dot);
+        self.release(step, shard, dot.origin, dot.seq..=dot.seq);
+        self.ship_again(step, shard, dot);
     }
 
     /// Sends each neighbour the uncommitted entries of a local log that it has not been sent yet.
-    fn push(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+    fn push(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin) {
         for node in self.neighbours(shard) {
-            self.push_to(turn, shard, origin, node);
+            self.push_to(step, shard, origin, node);
         }
     }
 
     /// Sends a new entry immediately. A backlog is sent in chunks, and each chunk waits until the previous chunk is acknowledged.
-    fn push_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
+    fn push_to(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let takes = self.peers.get(&node).is_some_and(|p| p.up)
             && self.committers(shard).is_some_and(|it| it.has(node));
         // Push only after the region has confirmed that this node's store has not lost data. A store that was rolled back could resend
@@ -163,7 +163,7 @@ impl Replica {
             "a node must push only entries that it has logged"
         );
         if !in_flight {
-            pushed.waits_since = turn.now.monotonic;
+            pushed.waits_since = step.now.monotonic;
         }
         let append = Append {
             shard,
@@ -181,11 +181,11 @@ impl Replica {
             term,
             roster,
         };
-        self.send(turn, node, Message::Append(append));
+        self.send(step, node, Message::Append(append));
     }
 
     /// Resends the uncommitted entries to a neighbour that has reconnected, because earlier pushes are no longer in flight.
-    pub(crate) fn push_from_start(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn push_from_start(&mut self, step: &mut Step<'_>, node: NodeId) {
         if !self.is_near(node) {
             return;
         }
@@ -196,47 +196,47 @@ impl Replica {
                 .filter(|h| h.holders().contains(node))
             {
                 held.pushed.remove(&(origin, node));
-                self.push_to(turn, shard, origin, node);
+                self.push_to(step, shard, origin, node);
             }
         }
     }
 
     /// Resends the entries that neighbours have not acknowledged in time.
-    pub(crate) fn push_again(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn push_again(&mut self, step: &mut Step<'_>) {
         for (shard, origin) in self.logs.uncommitted.logs() {
             for node in self.neighbours(shard) {
-                self.push_again_to(turn, shard, origin, node);
+                self.push_again_to(step, shard, origin, node);
             }
         }
     }
 
-    fn push_again_to(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, node: NodeId) {
+    fn push_again_to(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin, node: NodeId) {
         let patience = Duration::from_millis(PUSH_AGAIN_MS);
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        let overdue = |p: &PushProgress| turn.now.monotonic >= p.waits_since + patience;
+        let overdue = |p: &PushProgress| step.now.monotonic >= p.waits_since + patience;
         let again = held.pushed.get(&(origin, node)).is_some_and(overdue);
         if again {
             held.pushed.remove(&(origin, node));
         }
-        self.push_to(turn, shard, origin, node);
+        self.push_to(step, shard, origin, node);
         // Count the resend only if this step has produced an effect, such as a message. Otherwise nothing was resent.
-        if again && turn.has_effects() {
-            turn.note(Note::PushedAgain);
+        if again && step.has_effects() {
+            step.note(Note::PushedAgain);
         }
     }
 
     /// Commits this node's entries up to `upto`, which a majority of the region has stored durably.
     pub(crate) fn commit_own(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         upto: Seq,
     ) {
         let entries = self.take_uncommitted(shard, origin, upto);
-        self.commit(turn, shard, origin, &entries);
+        self.commit(step, shard, origin, &entries);
     }
 
     /// Applies and ships this node's next committed entries, and replies to their clients.
@@ -245,7 +245,7 @@ impl Replica {
     /// entries are shipped in any case, because a majority of the region has stored them.
     fn commit(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         entries: &[OwnEntry],
@@ -253,13 +253,13 @@ impl Replica {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
         };
-        self.apply_entries(turn, shard, origin, last.seq, |seq| {
+        self.apply_entries(step, shard, origin, last.seq, |seq| {
             let at = entries.binary_search_by_key(&seq, |it| it.seq).ok()?;
             Some(&entries[at].entry)
         });
-        self.ship(turn, shard, origin, entries);
-        self.release(turn, shard, origin, first.seq..=last.seq);
-        turn.emit(InternalEvent::Committed(shard));
+        self.ship(step, shard, origin, entries);
+        self.release(step, shard, origin, first.seq..=last.seq);
+        step.emit(InternalEvent::Committed(shard));
     }
 
     /// Removes the uncommitted entries up to `upto` without shipping them. They are either void, or a peer has sent them back as committed.
@@ -296,7 +296,7 @@ impl Replica {
     /// Sends the replies that wait for these entries, if the entries are durable in enough regions.
     pub(super) fn release(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         seqs: RangeInclusive<Seq>,
@@ -326,7 +326,7 @@ impl Replica {
             };
             let regions = std::iter::repeat_n(regions, done.len());
             for (waiting, regions) in done.into_iter().zip(regions) {
-                self.reply_durable(turn, waiting, regions);
+                self.reply_durable(step, waiting, regions);
             }
             if seq == last {
                 return;
@@ -338,7 +338,7 @@ impl Replica {
     /// Replies to a write that is durable in `regions`.
     fn reply_durable(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         mut waiting: PendingReply,
         regions: Vec<RegionId>,
     ) {
@@ -361,11 +361,11 @@ impl Replica {
             let paid = job.map_or(0, |job| job.round_trips);
             reply.receipt.wan_round_trips = paid + u8::from(waiting.ack_regions > 0);
         }
-        self.finish(turn, waiting.job, waiting.result);
+        self.finish(step, waiting.job, waiting.result);
     }
 
     /// Handles entries that a peer pushes from its own log.
-    pub(crate) fn on_append(&mut self, turn: &mut Turn<'_>, from: NodeId, append: Append) {
+    pub(crate) fn on_append(&mut self, step: &mut Step<'_>, from: NodeId, append: Append) {
         let Append {
             shard,
             run,
@@ -388,16 +388,16 @@ impl Replica {
             near = self.commits_for(shard, from);
         }
         if near
-            && !(self.commits_for(shard, from) && self.accepts_append(turn, shard, origin, term))
+            && !(self.commits_for(shard, from) && self.accepts_append(step, shard, origin, term))
         {
             return;
         }
         let taken = match near {
-            true => self.take_run(turn, shard, run, committed),
-            false => self.take_committed(turn, shard, run),
+            true => self.take_run(step, shard, run, committed),
+            false => self.take_committed(step, shard, run),
         };
         if !taken {
-            self.catch_up(turn, from, [(shard, 1)]);
+            self.catch_up(step, from, [(shard, 1)]);
         }
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
@@ -410,23 +410,23 @@ impl Replica {
         }
         let applied = held.applied(origin) >= last;
         if near || !silent {
-            self.acknowledge(turn, shard, origin);
+            self.acknowledge(step, shard, origin);
         }
-        self.progressed(turn, shard);
+        self.progressed(step, shard);
         let over_gaps = self.rules.broken(Mutant::PushesOverGap);
         if let Some(place) = place
             && (applied || over_gaps)
             && let Some(peer) = self.peers.get_mut(&from)
             && peer.follow(place, over_gaps, self.batches.caps.early_pushes)
         {
-            turn.emit(InternalEvent::ClosedFurther);
+            step.emit(InternalEvent::ClosedFurther);
         }
     }
 
     /// Applies the logged entries of a neighbour that has reported them as committed.
     pub(crate) fn on_committed(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         origin: Origin,
@@ -440,14 +440,14 @@ impl Replica {
             .get(&shard)
             .and_then(|held| held.logs.get(&origin))
             .map_or(0, |log| log.logged);
-        self.apply_up_to(turn, shard, origin, seq.min(logged));
-        self.progressed(turn, shard);
+        self.apply_up_to(step, shard, origin, seq.min(logged));
+        self.progressed(step, shard);
     }
 
     /// Handles a peer's confirmation that it has stored this node's log durably up to `seq`.
     pub(crate) fn on_acknowledge(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         origin: Origin,
@@ -470,19 +470,19 @@ impl Replica {
         if now_held == before {
             // The peer has made no progress, so it may have discarded the entries in flight because earlier ones were missing. Resend the
             // unacknowledged entries if they are overdue.
-            self.push_again_to(turn, shard, origin, from);
+            self.push_again_to(step, shard, origin, from);
             return;
         }
         if let Some(pushed) = held.pushed.get_mut(&(origin, from)) {
-            pushed.waits_since = turn.now.monotonic;
+            pushed.waits_since = step.now.monotonic;
         }
-        self.commit_held(turn, shard, origin);
-        self.release(turn, shard, origin, before + 1..=now_held);
-        self.push_to(turn, shard, origin, from);
+        self.commit_held(step, shard, origin);
+        self.release(step, shard, origin, before + 1..=now_held);
+        self.push_to(step, shard, origin, from);
     }
 
     /// Commits a local log up to the position that a majority of the region has stored.
-    fn commit_held(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+    fn commit_held(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin) {
         let Some(held) = self.shards.get(&shard).filter(|_| self.may_commit(shard)) else {
             return;
         };
@@ -495,40 +495,40 @@ impl Replica {
             None => holds(self.me.node),
         };
         if let Some(upto) = committed.filter(|_| !self.may_be_void(shard, origin)) {
-            self.commit_own(turn, shard, origin, upto);
+            self.commit_own(step, shard, origin, upto);
         }
     }
 
     /// Called when the replicas that commit entries have changed. Commits the entries that they already have, and sends them the rest.
-    pub(crate) fn follow_committers(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn follow_committers(&mut self, step: &mut Step<'_>) {
         for (shard, origin) in self.logs.uncommitted.logs() {
-            self.commit_held(turn, shard, origin);
-            self.push(turn, shard, origin);
+            self.commit_held(step, shard, origin);
+            self.push(step, shard, origin);
         }
     }
 
     /// Commits pending entries once peers have confirmed this node's store after a restart, or once it has recovered from a data loss. Only
     /// then does the node know that the entries are not void. This cannot be left to acknowledgements: if rebalancing has made this node
     /// the only replica in its region, none will arrive.
-    pub(crate) fn commit_pending_entries(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn commit_pending_entries(&mut self, step: &mut Step<'_>) {
         if !self.rules.broken(Mutant::AloneUncommitted) {
             for (shard, origin) in self.logs.uncommitted.logs() {
-                self.commit_held(turn, shard, origin);
+                self.commit_held(step, shard, origin);
             }
         }
     }
 
     /// Like [`Replica::commit_pending_entries`], for the shards whose logs are confirmed.
-    pub(crate) fn commit_confirmed_entries(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn commit_confirmed_entries(&mut self, step: &mut Step<'_>) {
         for (shard, origin) in self.logs.uncommitted.logs() {
             if self.has_confirmed_logs(shard) {
-                self.commit_held(turn, shard, origin);
+                self.commit_held(step, shard, origin);
             }
         }
     }
 
     /// Reports to a log's writer how far this node has stored the log durably.
-    pub(crate) fn acknowledge(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin) {
+    pub(crate) fn acknowledge(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin) {
         let held = self.shards.get(&shard);
         let Some(log) = held.and_then(|held| held.logs.get(&origin)) else {
             return;
@@ -543,7 +543,7 @@ impl Replica {
                 seq,
                 continuation,
             };
-            self.send(turn, origin.node, word);
+            self.send(step, origin.node, word);
         }
     }
 

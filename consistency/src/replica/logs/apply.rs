@@ -22,24 +22,24 @@ use crate::replica::Replica;
 use crate::replica::indexes::is_unchecked;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::logs::append::last_of;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Stores and applies committed entries. Returns `false` if they do not directly follow the applied entries. Entries
     /// that are only logged cannot fill that gap, because they may be void.
-    pub(crate) fn take_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, run: Run) -> bool {
+    pub(crate) fn take_committed(&mut self, step: &mut Step<'_>, shard: ShardId, run: Run) -> bool {
         let held = self.shards.get(&shard);
         let follows = held.is_none_or(|held| run.first <= held.applied(run.origin) + 1);
         let last = last_of(&run);
         (follows || self.rules.broken(Mutant::EntriesOverGap))
-            && self.take_run(turn, shard, run, last)
+            && self.take_run(step, shard, run, last)
     }
 
     /// Logs a *run* of consecutive entries, and applies those up to the position `committed`. Returns `false` if there is a gap before the
     /// run.
     pub(crate) fn take_run(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         run: Run,
         committed: Seq,
@@ -63,12 +63,12 @@ impl Replica {
             }
             let Ok(entry) = Entry::from_record(&record) else {
                 // The entry has a newer format or was damaged in transit. The following entries cannot be stored without it.
-                turn.note(Note::DamageMet);
+                step.note(Note::DamageMet);
                 break;
             };
             let far = self.clock.check(entry.hlc).is_err();
             if far && !self.rules.broken(Mutant::FarClockAccepted) {
-                turn.note(Note::ClockRefused);
+                step.note(Note::ClockRefused);
                 break;
             }
             debug_assert!(
@@ -78,30 +78,30 @@ impl Replica {
             if seq > logged {
                 bytes += record.len() as u64;
             }
-            turn.put(Family::Log, layout::entry(shard, origin, seq), record);
+            step.put(Family::Log, layout::entry(shard, origin, seq), record);
             fresh.push(entry);
             logged = logged.max(seq);
         }
         let more = logged > log.logged;
         if more {
             (log.logged, log.bytes) = (logged, bytes);
-            turn.move_log(shard, origin);
+            step.move_log(shard, origin);
             // Store the writer's store sequence (its count of writes) in the same batch, so that this node notices if the
             // writer later loses these entries.
-            self.store_seen_of(turn, origin.node);
+            self.store_seen_of(step, origin.node);
         }
-        self.apply_entries(turn, shard, origin, committed.min(logged), |seq| {
+        self.apply_entries(step, shard, origin, committed.min(logged), |seq| {
             let at = usize::try_from(seq.checked_sub(first_fresh)?).ok()?;
             fresh.as_slice().get(at)
         });
         if origin.node == self.me.node {
             if more {
-                self.on_unknown_own_entries(turn, shard, origin);
+                self.on_unknown_own_entries(step, shard, origin);
             }
             // If a peer returns entries of a local log as committed, they are no longer pending here.
             let applied = self.shards.get(&shard).map_or(0, |s| s.applied(origin));
             self.drop_uncommitted(shard, origin, applied);
-            self.release(turn, shard, origin, 0..=applied);
+            self.release(step, shard, origin, 0..=applied);
         }
         true
     }
@@ -111,7 +111,7 @@ impl Replica {
     /// may have kept entries that the recovery did not find.
     pub(crate) fn on_unknown_own_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
     ) {
@@ -123,25 +123,25 @@ impl Replica {
         // A new replica during rebalancing (a *learner*) is also exempt: it may have held this shard before, so receiving its own old
         // entries does not indicate data loss.
         if !ended && !self.is_learner(shard) {
-            self.lose_data(turn);
+            self.lose_data(step);
         }
     }
 
     /// Applies logged entries in order.
     pub(crate) fn apply_up_to(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         upto: Seq,
     ) {
-        self.apply_entries(turn, shard, origin, upto, |_| None);
+        self.apply_entries(step, shard, origin, upto, |_| None);
     }
 
     /// Like [`Replica::apply_up_to`], but reads an entry from the store only if `in_memory` does not return it.
     pub(super) fn apply_entries<'a>(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         upto: Seq,
@@ -161,12 +161,12 @@ impl Replica {
             let entry = match in_memory(seq) {
                 Some(entry) => entry,
                 None => {
-                    stored = match turn.load(Family::Log, &layout::entry(shard, origin, seq)) {
+                    stored = match step.load(Family::Log, &layout::entry(shard, origin, seq)) {
                         Ok(Some(entry)) => entry,
                         Ok(None) if self.rules.broken(Mutant::EntriesOverGap) => continue,
                         Ok(None) => break,
                         Err(damage) => {
-                            self.handle_damage(turn, damage);
+                            self.handle_damage(step, damage);
                             break;
                         }
                     };
@@ -174,7 +174,7 @@ impl Replica {
                 }
             };
             let _ = self.merge_clock(entry.hlc);
-            self.apply_entry(turn, writer, entry);
+            self.apply_entry(step, writer, entry);
             // A new replica also copies the logs of the node that previously had its node number. It did not accept the requests in those
             // logs, so it records them as accepted elsewhere.
             let is_foreign = origin.node != self.me.node || self.is_learner(shard);
@@ -197,11 +197,11 @@ impl Replica {
             );
             log.applied = seq;
             log.hlc = hlc;
-            turn.move_log(shard, origin);
+            step.move_log(shard, origin);
         }
     }
 
-    fn apply_entry(&mut self, turn: &mut Turn<'_>, writer: Writer, entry: &Entry) {
+    fn apply_entry(&mut self, step: &mut Step<'_>, writer: Writer, entry: &Entry) {
         let mut changes = entry.changes.as_slice();
         if self.rules.broken(Mutant::AtomicHalved) && writer.region != self.me.region {
             changes = changes.get(..1).unwrap_or_default();
@@ -210,11 +210,11 @@ impl Replica {
             if self.copy_has_settled(&change.row, entry.hlc_of(change)) {
                 continue;
             }
-            match turn.take_row(&change.row) {
-                Ok(before) => self.apply_change(turn, writer, entry, change, before),
+            match step.take_row(&change.row) {
+                Ok(before) => self.apply_change(step, writer, entry, change, before),
                 Err(damage) => {
-                    self.indexes.rewind_to(turn, &change.row, self.rules);
-                    self.handle_damage(turn, damage);
+                    self.indexes.rewind_to(step, &change.row, self.rules);
+                    self.handle_damage(step, damage);
                 }
             }
         }
@@ -222,7 +222,7 @@ impl Replica {
 
     fn apply_change(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         writer: Writer,
         entry: &Entry,
         change: &Change,
@@ -232,12 +232,12 @@ impl Replica {
             .as_ref()
             .is_some_and(|b| concurrent(b, writer.region, entry))
         {
-            turn.note(Note::Merged);
+            step.note(Note::Merged);
         }
         // A tombstone is *retired* once the replicas have agreed to remove it. Replacing such a tombstone is not a conflict, because the
         // writer may already have removed its own copy.
         if let Some(before) = before.as_ref().filter(|it| !it.retired) {
-            self.record_conflict_loser(turn, &change.row, &before.state, &change.state);
+            self.record_conflict_loser(step, &change.row, &before.state, &change.state);
         }
         let chosen = before.as_ref().map_or(Ballot::ZERO, |r| r.chosen);
         #[cfg(feature = "mutants")]
@@ -246,9 +246,9 @@ impl Replica {
         let indexed = self.indexes.value_of(&change.row, before.as_ref());
         let (record, changed) = Record::apply_from(before, writer, entry, change, self.rules);
         if !changed {
-            self.note_losing_write(turn, &change.row, change.state.bytes(), &record);
+            self.note_losing_write(step, &change.row, change.state.bytes(), &record);
         } else if entry.is_late_copy() {
-            turn.emit(InternalEvent::CopyApplied);
+            step.emit(InternalEvent::CopyApplied);
         }
         // A weak write can arrive after a strong operation has brought its value. A chosen value is often logged again.
         let is_new = changed || change.chosen == Ballot::ZERO;
@@ -258,7 +258,7 @@ impl Replica {
             && change.state.bytes().is_some()
             && change.state.stamp() == record.state.stamp()
         {
-            self.queue_unchecked_row(turn, &change.row);
+            self.queue_unchecked_row(step, &change.row);
         }
         if change.chosen > Ballot::ZERO {
             self.strong.note_chosen(&change.row, change.chosen);
@@ -267,7 +267,7 @@ impl Replica {
             self.note_deleted(change.row.shard(), since);
         }
         if changed || record.chosen > chosen {
-            self.store_row(turn, &change.row, indexed, Some(&record));
+            self.store_row(step, &change.row, indexed, Some(&record));
         }
     }
 }

@@ -41,7 +41,7 @@ use crate::version::{Origin, Seq};
 
 use self::sizes::{OpenEntries, median_size};
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{read_meta, read_named};
 use crate::replica::summaries::SummaryAudit;
 
@@ -147,10 +147,10 @@ impl History {
         self.shards.get(&shard)?.0.get(&origin)
     }
 
-    fn store(&mut self, turn: &mut Turn<'_>) {
+    fn store(&mut self, step: &mut Step<'_>) {
         for shard in std::mem::take(&mut self.unstored) {
             if let Some(logs) = self.shards.get(&shard) {
-                turn.store(Family::Meta, layout::history(shard), logs);
+                step.store(Family::Meta, layout::history(shard), logs);
                 self.beginnings.update(shard, logs);
             }
         }
@@ -280,34 +280,34 @@ impl Replica {
     }
 
     /// At startup, reports to the store again which entries of each log it may delete.
-    pub(crate) fn emit_all_dispensable(&mut self, turn: &mut Turn<'_>) {
-        self.logs.history.store(turn);
+    pub(crate) fn emit_all_dispensable(&mut self, step: &mut Step<'_>) {
+        self.logs.history.store(step);
         for shard in self.shards.keys() {
-            self.emit_shard_dispensable(turn, *shard);
+            self.emit_shard_dispensable(step, *shard);
         }
     }
 
     /// Reports to the store which entries of a shard's logs it may delete.
-    pub(crate) fn emit_shard_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn emit_shard_dispensable(&self, step: &mut Step<'_>, shard: ShardId) {
         for origin in self
             .shards
             .get(&shard)
             .into_iter()
             .flat_map(|it| it.logs.keys())
         {
-            self.emit_dispensable(turn, shard, *origin, 0);
+            self.emit_dispensable(step, shard, *origin, 0);
         }
     }
 
     /// Withdraws the store's permission to delete a shard's entries, because this node is about to copy older entries.
-    pub(crate) fn withdraw_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn withdraw_dispensable(&self, step: &mut Step<'_>, shard: ShardId) {
         for origin in self
             .shards
             .get(&shard)
             .into_iter()
             .flat_map(|it| it.logs.keys())
         {
-            turn.push_effect(Effect::Dispensable {
+            step.push_effect(Effect::Dispensable {
                 shard,
                 origin: *origin,
                 upto: 0,
@@ -317,7 +317,7 @@ impl Replica {
 
     /// Allows the store to delete the entries that neither replicas nor change streams need. Does nothing if they end
     /// at or before `told`, the position that was already reported.
-    fn emit_dispensable(&self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, told: Seq) {
+    fn emit_dispensable(&self, step: &mut Step<'_>, shard: ShardId, origin: Origin, told: Seq) {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
         let mut upto = log.map_or(0, |it| it.dropped);
         if self.keeps_history() && !self.rules.broken(Mutant::HistoryForgotten) {
@@ -334,7 +334,7 @@ impl Replica {
                 log.is_some_and(|it| upto <= it.applied) || self.rules.has_mutant(),
                 "the store must keep entries that are not applied"
             );
-            turn.push_effect(Effect::Dispensable {
+            step.push_effect(Effect::Dispensable {
                 shard,
                 origin,
                 upto,
@@ -345,7 +345,7 @@ impl Replica {
     /// Adds newly truncated entries to the history. They follow the position `before`, and have a size of `bytes`.
     pub(super) fn add_to_history(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         before: Seq,
@@ -355,19 +355,19 @@ impl Replica {
             let history = &mut self.logs.history;
             if history.of(shard, origin).is_none() {
                 history.change(shard, origin);
-                history.store(turn);
+                history.store(step);
             }
             let segments = history.keyspaces.entry(shard.keyspace).or_default();
             segments.add((shard, origin), bytes);
         }
-        self.emit_dispensable(turn, shard, origin, before);
+        self.emit_dispensable(step, shard, origin, before);
     }
 
     /// Starts a log's history at `begin`, because this node received the earlier writes as a copy of the shard's rows, and has no entries
     /// for them.
     pub(crate) fn begin_history(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         begin: LogPosition,
@@ -379,26 +379,26 @@ impl Replica {
             if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
                 segments.subtract((shard, origin), &before);
             }
-            history.store(turn);
+            history.store(step);
         }
     }
 
     /// Removes the history of a shard that this node no longer stores.
-    pub(crate) fn forget_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn forget_history(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let history = &mut self.logs.history;
         history.horizons.forget(shard);
         history.beginnings.remove(shard);
         let Some(logs) = history.shards.remove(&shard) else {
             return;
         };
-        turn.delete(Family::Meta, layout::history(shard));
+        step.delete(Family::Meta, layout::history(shard));
         for (origin, kept) in logs.0 {
             if let Some(segments) = history.keyspaces.get_mut(&shard.keyspace) {
                 segments.subtract((shard, origin), &kept);
             }
             // Withdraw the permission to delete entries, because the store must keep a copied history if the shard
             // returns. The current entries are deleted individually instead.
-            turn.push_effect(Effect::Dispensable {
+            step.push_effect(Effect::Dispensable {
                 shard,
                 origin,
                 upto: 0,
@@ -407,24 +407,24 @@ impl Replica {
     }
 
     /// Closes the segments that are due, and discards those that exceed the age or size limit.
-    pub(crate) fn shorten_history(&mut self, turn: &mut Turn<'_>) {
-        self.update_horizons(turn);
+    pub(crate) fn shorten_history(&mut self, step: &mut Step<'_>) {
+        self.update_horizons(step);
         if self.time.is_guess() {
             return;
         }
         let history = &mut self.logs.history;
         history.remove_purged(|id| self.topology.is_purged(id));
         let (age, most) = (self.retention.history, self.retention.history_bytes);
-        let due = turn.now.oldest_kept(age / HISTORY_SEGMENTS);
-        let old = turn.now.oldest_kept(age);
+        let due = step.now.oldest_kept(age / HISTORY_SEGMENTS);
+        let old = step.now.oldest_kept(age);
         let keyspaces: Vec<KeyspaceId> = self.logs.history.keyspaces.keys().copied().collect();
-        let erased = self.erased_histories(turn);
+        let erased = self.erased_histories(step);
         for keyspace in keyspaces {
             if erased.0.contains(&keyspace) {
-                while self.drop_segment(turn, keyspace, Hlc(u64::MAX)) {}
+                while self.drop_segment(step, keyspace, Hlc(u64::MAX)) {}
                 // If unsent writes keep a segment, closing another one each time would only add marks.
                 if self.logs.history.keyspaces[&keyspace].closed.is_empty() {
-                    self.close_segment(turn, keyspace);
+                    self.close_segment(step, keyspace);
                 }
             }
             let is_due = |it: &Segments| {
@@ -438,34 +438,34 @@ impl Replica {
                 .get(&keyspace)
                 .is_some_and(is_due)
             {
-                self.close_segment(turn, keyspace);
+                self.close_segment(step, keyspace);
             }
-            while self.drop_segment(turn, keyspace, old) {}
+            while self.drop_segment(step, keyspace, old) {}
         }
         // The size limit spares recent segments, so that a burst of writes does not invalidate the cursor of a reader
         // that is nearly up to date.
-        let mut recent = Hlc::from_ms(turn.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
+        let mut recent = Hlc::from_ms(step.now.wall_ms.saturating_sub(HISTORY_LEAST_MS));
         if self.rules.broken(Mutant::SizeLimitDropsRecentHistory) {
-            recent = Hlc::from_ms(turn.now.wall_ms);
+            recent = Hlc::from_ms(step.now.wall_ms);
         }
         while let Some(keyspace) = self.logs.history.largest_above(most) {
-            if !self.drop_segment(turn, keyspace, recent) {
-                self.close_segment(turn, keyspace);
+            if !self.drop_segment(step, keyspace, recent) {
+                self.close_segment(step, keyspace);
                 break;
             }
         }
-        self.logs.history.store(turn);
+        self.logs.history.store(step);
         self.logs.history.complete_since = Some(self.history_complete_since());
     }
 
-    fn close_segment(&mut self, turn: &Turn<'_>, keyspace: KeyspaceId) {
+    fn close_segment(&mut self, step: &Step<'_>, keyspace: KeyspaceId) {
         let history = &mut self.logs.history;
         let segments = history.keyspaces.get_mut(&keyspace);
         let Some(segments) = segments.filter(|it| !it.open.is_empty()) else {
             return;
         };
         let behind_last = segments.closed.back().map(|it| Hlc(it.0.0 + 1));
-        let closed = Hlc::from_ms(turn.now.wall_ms).max(behind_last.unwrap_or_default());
+        let closed = Hlc::from_ms(step.now.wall_ms).max(behind_last.unwrap_or_default());
         debug_assert!(
             segments.open_bytes == segments.open.values().sum::<u64>(),
             "the size of the open segment must be the sum over its logs"
@@ -484,22 +484,22 @@ impl Replica {
     }
 
     /// The keyspaces whose history this node discards early, because it is an edge site that erases their values.
-    fn erased_histories(&self, turn: &Turn<'_>) -> DiscardedHistory {
+    fn erased_histories(&self, step: &Step<'_>) -> DiscardedHistory {
         if !self.peers.is_empty() {
             return DiscardedHistory::default();
         }
         // If the record is unreadable, the erasure does not finish, and the site reports that.
-        let record = self.record(turn, &DiscardedHistory::row()).ok().flatten();
+        let record = self.record(step, &DiscardedHistory::row()).ok().flatten();
         let erased = record.and_then(|it| DiscardedHistory::from_record(it.state.bytes()?).ok());
         erased.unwrap_or_default()
     }
 
     /// Whether this node is an edge site that may not have uploaded all entries of the keyspace's oldest segment.
-    fn oldest_segment_is_unsent(&self, turn: &Turn<'_>, keyspace: KeyspaceId) -> bool {
+    fn oldest_segment_is_unsent(&self, step: &Step<'_>, keyspace: KeyspaceId) -> bool {
         if !self.peers.is_empty() {
             return false;
         }
-        let held = match self.record(turn, &HeldHistory::row()) {
+        let held = match self.record(step, &HeldHistory::row()) {
             Ok(record) => record.and_then(|it| it.state.bytes().map(HeldHistory::from_record)),
             Err(_) => return true,
         };
@@ -523,10 +523,10 @@ impl Replica {
     }
 
     /// Discards the oldest segment of a keyspace if it was closed at or before `by`. Returns whether it did.
-    fn drop_segment(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId, by: Hlc) -> bool {
+    fn drop_segment(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId, by: Hlc) -> bool {
         let segments = self.logs.history.keyspaces.get(&keyspace);
         if !segments.is_some_and(|it| it.has_older(by))
-            || self.oldest_segment_is_unsent(turn, keyspace)
+            || self.oldest_segment_is_unsent(step, keyspace)
         {
             return false;
         }
@@ -558,7 +558,7 @@ impl Replica {
             }
         }
         for (shard, origin, before) in shortened {
-            self.emit_dispensable(turn, shard, origin, before);
+            self.emit_dispensable(step, shard, origin, before);
         }
         true
     }

@@ -15,7 +15,7 @@ use crate::port::Family;
 use crate::version::Origin;
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// The origins of this node.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ impl Encode for Origins {
 
 impl Replica {
     /// The origin for new entries. Creates a new origin if this node is not sure where the current origin's logs end.
-    pub(crate) fn open_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
+    pub(crate) fn open_origin(&mut self, step: &mut Step<'_>) -> Origin {
         let voting = self.votes();
         let sure =
             self.logs.origins.is_fresh || (voting && !self.rules.broken(Mutant::LogEachStart));
@@ -57,18 +57,18 @@ impl Replica {
         if let Some(origin) = self.logs.origins.all.last().filter(|_| resumed) {
             return *origin;
         }
-        self.renew_origin(turn)
+        self.renew_origin(step)
     }
 
     /// Creates an origin that no log has used yet.
-    pub(crate) fn renew_origin(&mut self, turn: &mut Turn<'_>) -> Origin {
+    pub(crate) fn renew_origin(&mut self, step: &mut Step<'_>) -> Origin {
         // The first origin normally takes the node's own incarnation number, but only once peers have confirmed that the store has lost no
         // data. An unconfirmed store without origins may be an old copy of a store that later used that number.
         let first = self.logs.origins.all.is_empty() && self.votes();
         let incarnation = match first {
             true => self.me.incarnation,
             false => {
-                turn.note(Note::OriginRenewed);
+                step.note(Note::OriginRenewed);
                 (self.random.next() as u32).max(1)
             }
         };
@@ -78,21 +78,21 @@ impl Replica {
         };
         self.logs.origins.all.push(origin);
         self.logs.origins.is_fresh = true;
-        self.store_origins(turn);
+        self.store_origins(step);
         origin
     }
 
-    fn store_origins(&self, turn: &mut Turn<'_>) {
+    fn store_origins(&self, step: &mut Step<'_>) {
         debug_assert!(
             self.logs.origins.lost <= self.logs.origins.all.len(),
             "origins that ended with a loss must stay in the list"
         );
-        turn.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
+        step.store(Family::Meta, layout::ORIGINS.into(), &self.logs.origins);
     }
 
     /// Rebuilds the list of this node's origins after a data loss, from the copied logs and the origins that peers reported
     /// in `told`. All these logs end now.
-    pub(crate) fn find_own_logs(&mut self, turn: &mut Turn<'_>, mut told: BTreeSet<Origin>) {
+    pub(crate) fn find_own_logs(&mut self, step: &mut Step<'_>, mut told: BTreeSet<Origin>) {
         let logs = self.shards.values().flat_map(|it| it.logs_of(self.me.node));
         told.extend(logs.map(|it| it.0));
         let known = std::mem::take(&mut self.logs.origins.all);
@@ -103,7 +103,7 @@ impl Replica {
             // its list of a region's writers (`membership/format1.rs`) instead.
             self.logs.origins.lost = self.logs.origins.all.len();
         }
-        self.store_origins(turn);
+        self.store_origins(step);
     }
 
     /// Whether one of this node's logs ended with a data loss.

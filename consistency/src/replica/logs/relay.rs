@@ -16,24 +16,24 @@ use crate::message::{Append, Place, Receiver};
 use crate::unstable::{Effect, Envelope, Message};
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Sends `message` to nodes in one other region, through a relay if one is reachable. Pushes of log entries are numbered for each
     /// receiver, so each receiver gets its own [`Place`] in that sequence.
     pub(crate) fn send_to_region(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         mut receivers: Vec<Receiver>,
         message: &Message,
     ) {
-        let relay = self.relay_among(turn, &receivers);
+        let relay = self.relay_among(step, &receivers);
         let Some(relay) = relay.map(|at| receivers.swap_remove(at)) else {
-            return self.send_to_each(turn, receivers, message);
+            return self.send_to_each(step, receivers, message);
         };
-        let mut envelope = self.envelope(turn, placed(message, relay.place));
+        let mut envelope = self.envelope(step, placed(message, relay.place));
         envelope.also = receivers;
-        turn.push_effect(Effect::Send {
+        step.push_effect(Effect::Send {
             to: relay.node,
             envelope,
         });
@@ -42,22 +42,22 @@ impl Replica {
     /// Sends `message` directly to each receiver.
     pub(crate) fn send_to_each(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         receivers: Vec<Receiver>,
         message: &Message,
     ) {
         for receiver in receivers {
-            self.send(turn, receiver.node, placed(message, receiver.place));
+            self.send(step, receiver.node, placed(message, receiver.place));
         }
     }
 
     /// Selects the relay, and returns its index. A sender keeps the same relay while that relay responds, so that messages
     /// stay in order. Different senders start with different relays, which spreads the load.
-    fn relay_among(&self, turn: &Turn<'_>, receivers: &[Receiver]) -> Option<usize> {
+    fn relay_among(&self, step: &Step<'_>, receivers: &[Receiver]) -> Option<usize> {
         let [first, _, ..] = receivers else {
             return None;
         };
-        if turn.now.monotonic < self.logs.relays_avoided_until {
+        if step.now.monotonic < self.logs.relays_avoided_until {
             return None;
         }
         let region = self.topology.region_of(first.node)?;
@@ -65,7 +65,7 @@ impl Replica {
         let (before, from) = nodes.split_at(usize::from(self.me.node.0) % nodes.len().max(1));
         let answers = |node: &&NodeId| {
             let peer = self.peers.get(node);
-            let now = turn.now.monotonic;
+            let now = step.now.monotonic;
             peer.is_some_and(|peer| peer.reachable(now) && !peer.clock_disputed(now))
         };
         let mut inclined = from.iter().chain(before).filter(answers);
@@ -74,13 +74,13 @@ impl Replica {
 
     /// Avoids relays for a while after a proposed value that was sent through a relay was not accepted in time, because the relay may be
     /// cut off from the other replicas in its region.
-    pub(crate) fn avoid_relays(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn avoid_relays(&mut self, step: &Step<'_>) {
         let shunned = Duration::from_millis(RELAYS_SHUNNED_MS);
-        self.logs.relays_avoided_until = turn.now.monotonic + shunned;
+        self.logs.relays_avoided_until = step.now.monotonic + shunned;
     }
 
     /// Forwards a message to its other receivers in this region.
-    pub(crate) fn relay_to_neighbours(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+    pub(crate) fn relay_to_neighbours(&mut self, step: &mut Step<'_>, envelope: &Envelope) {
         for receiver in &envelope.also {
             if receiver.node == self.me.node || !self.is_near(receiver.node) {
                 continue;
@@ -90,7 +90,7 @@ impl Replica {
                 message: placed(&envelope.message, receiver.place),
                 ..*envelope
             };
-            self.send(turn, receiver.node, Message::Relayed(Box::new(relayed)));
+            self.send(step, receiver.node, Message::Relayed(Box::new(relayed)));
         }
     }
 

@@ -22,12 +22,12 @@ use crate::version::{Dot, Origin, Seq};
 use crate::replica::Replica;
 use crate::replica::logs::append::first_chunk;
 use crate::replica::own_entries::OwnEntry;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Ships a committed entry again when a client retries the write and waits for other regions to store it. The first push may not have
     /// requested acknowledgements.
-    pub(crate) fn ship_again(&mut self, turn: &mut Turn<'_>, shard: ShardId, dot: Dot) {
+    pub(crate) fn ship_again(&mut self, step: &mut Step<'_>, shard: ShardId, dot: Dot) {
         let Dot { origin, seq } = dot;
         let awaited = self.shards.get(&shard).is_some_and(|held| {
             held.applied(origin) >= seq && held.is_awaited_elsewhere(origin, seq..=seq)
@@ -35,14 +35,14 @@ impl Replica {
         if !awaited {
             return;
         }
-        match turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq)) {
+        match step.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq)) {
             Ok(Some(entry)) => {
                 let record = entry.to_record();
-                self.ship(turn, shard, origin, &[OwnEntry { seq, entry, record }]);
+                self.ship(step, shard, origin, &[OwnEntry { seq, entry, record }]);
             }
             Ok(None) => {}
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
             }
         }
     }
@@ -51,7 +51,7 @@ impl Replica {
     /// fit into one push are omitted. The receivers notice the gap and pull them.
     pub(crate) fn ship(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         entries: &[OwnEntry],
@@ -67,7 +67,7 @@ impl Replica {
         let committers = placement.committers(me);
         let is_far = |node: &NodeId| *node != me && !committers.is_some_and(|own| own.has(*node));
         if !placement.holders().nodes().any(|node| is_far(&node)) {
-            return self.send_committed(turn, shard, origin, committed);
+            return self.send_committed(step, shard, origin, committed);
         }
         let silent = !held.is_awaited_elsewhere(origin, first..=committed);
         let others = held.other_ends(origin);
@@ -97,15 +97,15 @@ impl Replica {
             let receivers = receivers.filter_map(|node| self.next_push(node, complete, whole));
             let receivers: Vec<Receiver> = receivers.collect();
             match silent {
-                true => self.send_to_region(turn, receivers, &append),
+                true => self.send_to_region(step, receivers, &append),
                 // A client is waiting for acknowledgements, so do not depend on a relay.
-                false => self.send_to_each(turn, receivers, &append),
+                false => self.send_to_each(step, receivers, &append),
             }
         }
-        self.send_committed(turn, shard, origin, committed);
+        self.send_committed(step, shard, origin, committed);
     }
 
-    fn send_committed(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, seq: Seq) {
+    fn send_committed(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin, seq: Seq) {
         let continuation = self.term_for_messages(shard, origin);
         for node in self.neighbours(shard) {
             if self.peers.get(&node).is_some_and(|peer| peer.up) {
@@ -115,7 +115,7 @@ impl Replica {
                     seq,
                     continuation,
                 };
-                self.send(turn, node, word);
+                self.send(step, node, word);
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Committers;
 use crate::replica::seals::{Seal, SealAttemptId, Seals, term_of};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Standing};
 use crate::roster::Decree;
@@ -138,7 +138,7 @@ impl Replica {
     /// Sets and stores the seal state for a writer's logs.
     pub(crate) fn keep_seal(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         writer: NodeId,
         seal: Seal,
@@ -152,7 +152,7 @@ impl Replica {
         };
         let before = held.seals.0.insert(writer, seal).unwrap_or_default();
         if !self.rules.broken(Mutant::SealNotDurable) {
-            turn.store(Family::Meta, layout::seals(shard), &held.seals);
+            step.store(Family::Meta, layout::seals(shard), &held.seals);
         }
         self.membership.recheck_seals_of(writer);
         if writer != self.me.node && (before.chosen_in.is_some() || seal.chosen_in.is_some()) {
@@ -189,7 +189,7 @@ impl Replica {
     /// be void. This is safe because a majority has stored every valid entry.
     pub(crate) fn seal_after_choice(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         writer: NodeId,
         mut seal: Seal,
@@ -198,7 +198,7 @@ impl Replica {
         if seal.accepted < chosen {
             seal.accepted = chosen;
             if !self.rules.broken(Mutant::VoidKept) {
-                self.cut_logs(turn, writer, &Tail::of(shard));
+                self.cut_logs(step, writer, &Tail::of(shard));
             }
         }
         if chosen == term_of(writer, chosen.n) {
@@ -210,32 +210,32 @@ impl Replica {
     /// Whether a neighbour's entries in the term with this number may be logged. Notifies the neighbour if its term has ended.
     pub(super) fn accepts_append(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         number: u64,
     ) -> bool {
         let writer = origin.node;
         if self.keeps_roster(shard) {
-            return self.accepts_by_roster(turn, shard, origin, number);
+            return self.accepts_by_roster(step, shard, origin, number);
         }
         if number & SEALED == 0 {
             return false;
         }
         let term = term_of(writer, number & !SEALED);
         let Some(seal) = self.seal_after_promise(shard, writer, term) else {
-            self.refuse_seal(turn, writer, writer, term, &[shard]);
+            self.refuse_seal(step, writer, writer, term, &[shard]);
             return self.rules.broken(Mutant::OldSeals);
         };
-        let seal = self.seal_after_choice(turn, shard, writer, seal, term);
-        self.keep_seal(turn, shard, writer, seal);
+        let seal = self.seal_after_choice(step, shard, writer, seal, term);
+        self.keep_seal(step, shard, writer, seal);
         true
     }
 
     /// Decides by the roster whether a neighbour's entries may be logged, in stored format 1.
     fn accepts_by_roster(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         term: u64,
@@ -243,7 +243,7 @@ impl Replica {
         let takes = self.roster_takes(shard, origin.node, term);
         if takes == Some(false) {
             self.send(
-                turn,
+                step,
                 origin.node,
                 Message::Roster(Decree::Fenced { shard, term }),
             );
@@ -261,7 +261,7 @@ impl Replica {
     /// Rejects a ballot for a writer's logs, and reports the ballots that are promised in these shards.
     pub(crate) fn refuse_seal(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         to: NodeId,
         writer: NodeId,
         ballot: Ballot,
@@ -273,7 +273,7 @@ impl Replica {
         };
         let tails = shards.iter().map(promised).collect();
         self.send_seal(
-            turn,
+            step,
             to,
             SealAttemptId { writer, ballot },
             SealStep::Refused,
@@ -284,21 +284,21 @@ impl Replica {
     /// Sends a seal message, unless it covers no shard.
     pub(crate) fn send_seal(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         to: NodeId,
         attempt: SealAttemptId,
-        step: SealStep,
+        seal_step: SealStep,
         tails: Vec<Tail>,
     ) {
         let SealAttemptId { writer, ballot } = attempt;
         if !tails.is_empty() {
             self.send(
-                turn,
+                step,
                 to,
                 Message::Seal(Sealing {
                     writer,
                     ballot,
-                    step,
+                    step: seal_step,
                     tails,
                 }),
             );
@@ -306,7 +306,7 @@ impl Replica {
     }
 
     /// Handles a `Committed` or `Acknowledge` message. Ignores it if it comes from this region and names a different term.
-    pub(crate) fn on_log_progress(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Message) {
+    pub(crate) fn on_log_progress(&mut self, step: &mut Step<'_>, from: NodeId, word: &Message) {
         let is_same_term = |shard, origin, theirs, mutant| {
             self.term_for_messages(shard, origin) == theirs
                 || !self.is_near(from)
@@ -319,7 +319,7 @@ impl Replica {
                 seq,
                 continuation,
             } if is_same_term(shard, origin, continuation, Mutant::VoidApplied) => {
-                self.on_committed(turn, from, shard, origin, seq);
+                self.on_committed(step, from, shard, origin, seq);
             }
             Message::Acknowledge {
                 shard,
@@ -327,14 +327,14 @@ impl Replica {
                 seq,
                 continuation,
             } if is_same_term(shard, origin, continuation, Mutant::VoidAcknowledged) => {
-                self.on_acknowledge(turn, from, shard, origin, seq);
+                self.on_acknowledge(step, from, shard, origin, seq);
             }
             _ => {}
         }
     }
 
     /// Sends the acknowledgements that were withheld until peers confirmed that this node's store has lost no data.
-    pub(crate) fn acknowledge_region(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn acknowledge_region(&mut self, step: &mut Step<'_>) {
         let mut logs = Vec::new();
         for (shard, held) in &self.shards {
             if self.committers(*shard).is_some() && self.remembers_promises(*shard) {
@@ -343,26 +343,26 @@ impl Replica {
             }
         }
         for (shard, origin) in logs {
-            self.acknowledge(turn, shard, origin);
+            self.acknowledge(step, shard, origin);
         }
     }
 
     /// Removes a writer's unapplied entries beyond the log ends in `tail`.
-    pub(crate) fn cut_logs(&mut self, turn: &mut Turn<'_>, writer: NodeId, tail: &Tail) {
+    pub(crate) fn cut_logs(&mut self, step: &mut Step<'_>, writer: NodeId, tail: &Tail) {
         let logs = self
             .shards
             .get(&tail.shard)
             .into_iter()
             .flat_map(|it| it.logs_of(writer));
         for origin in logs.map(|it| it.0).collect::<Vec<_>>() {
-            self.cut_log(turn, tail.shard, origin, tail.end(origin));
+            self.cut_log(step, tail.shard, origin, tail.end(origin));
         }
     }
 
     /// Removes the unapplied entries of one log beyond `end`.
     pub(crate) fn cut_log(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         end: Seq,
@@ -380,8 +380,8 @@ impl Replica {
             "a seal must not remove applied entries"
         );
         for seq in behind {
-            turn.delete(Family::Log, layout::entry(shard, origin, seq));
+            step.delete(Family::Log, layout::entry(shard, origin, seq));
         }
-        turn.move_log(shard, origin);
+        step.move_log(shard, origin);
     }
 }

@@ -26,7 +26,7 @@ use crate::version::{Origin, Seq};
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::shard::{LogState, Shard};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// Limits on the data that a replica retains. Entries that are not applied yet are always kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,8 +90,8 @@ struct ReplicatedPositions {
 
 impl Replica {
     /// Truncates the logs of the next few shards that have entries.
-    pub(crate) fn truncate_next_logs(&mut self, turn: &mut Turn<'_>) {
-        self.count_moved(turn);
+    pub(crate) fn truncate_next_logs(&mut self, step: &mut Step<'_>) {
+        self.count_moved(step);
         if self.logs.weight.last_visited.is_none() {
             self.logs.weight = self.measure_logs();
         }
@@ -107,13 +107,13 @@ impl Replica {
         self.logs.weight.last_visited = shards.last().copied();
         for shard in shards {
             if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {
-                turn.emit(InternalEvent::StillCopied(shard));
+                step.emit(InternalEvent::StillCopied(shard));
             }
-            for (origin, upto) in self.dispensable(turn, shard) {
-                self.drop_entries(turn, shard, origin, upto);
+            for (origin, upto) in self.dispensable(step, shard) {
+                self.drop_entries(step, shard, origin, upto);
             }
         }
-        self.count_moved(turn);
+        self.count_moved(step);
     }
 
     /// Measures the size of all logs, and starts a new pass.
@@ -137,7 +137,7 @@ impl Replica {
     }
 
     /// The position up to which each log of a shard can be truncated. Omits the logs that have nothing to drop.
-    fn dispensable(&self, turn: &Turn<'_>, shard: ShardId) -> Vec<(Origin, Seq)> {
+    fn dispensable(&self, step: &Step<'_>, shard: ShardId) -> Vec<(Origin, Seq)> {
         let Some(held) = self.shards.get(&shard) else {
             return Vec::new();
         };
@@ -149,7 +149,7 @@ impl Replica {
                 false => log.applied.saturating_sub(self.retention.lacking),
             };
             if needless < log.applied {
-                lacking = lacking.max(self.too_old(turn, shard, *origin, log));
+                lacking = lacking.max(self.too_old(step, shard, *origin, log));
             }
             if origin.node == self.me.node {
                 lacking = lacking.min(elsewhere.somewhere);
@@ -161,10 +161,10 @@ impl Replica {
     }
 
     /// The position up to which a log's entries exceed the age limit.
-    fn too_old(&self, turn: &Turn<'_>, shard: ShardId, origin: Origin, log: &LogState) -> Seq {
-        let young = turn.now.oldest_kept(self.retention.age);
+    fn too_old(&self, step: &Step<'_>, shard: ShardId, origin: Origin, log: &LogState) -> Seq {
+        let young = step.now.oldest_kept(self.retention.age);
         let is_old = |seq: Seq| {
-            let entry = turn.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq));
+            let entry = step.load::<Entry>(Family::Log, &layout::entry(shard, origin, seq));
             // A missing or unreadable entry counts as old, because it cannot be sent to other replicas.
             !entry.is_ok_and(|entry| entry.is_some_and(|entry| entry.hlc >= young))
         };
@@ -203,7 +203,7 @@ impl Replica {
     /// Truncates a log up to `upto`. The entries can remain in the change history.
     pub(crate) fn drop_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         origin: Origin,
         upto: Seq,
@@ -219,19 +219,19 @@ impl Replica {
             if !self.rules.broken(Mutant::TruncationKeepsLogSize) {
                 log.bytes -= bytes;
             }
-            turn.move_log(shard, origin);
-            self.add_to_history(turn, shard, origin, before, bytes);
+            step.move_log(shard, origin);
+            self.add_to_history(step, shard, origin, before, bytes);
         }
     }
 
     /// Records that a peer has applied exactly the same entries as this node.
-    pub(crate) fn learn_agreed(&mut self, turn: &mut Turn<'_>, with: NodeId) {
+    pub(crate) fn learn_agreed(&mut self, step: &mut Step<'_>, with: NodeId) {
         let Some(peer) = self.peers.get_mut(&with) else {
             return;
         };
         for shard in std::mem::take(&mut peer.not_agreed) {
             for prefix in self.prefixes(shard) {
-                self.learn_held(turn, with, shard, prefix);
+                self.learn_held(step, with, shard, prefix);
             }
         }
     }
@@ -239,7 +239,7 @@ impl Replica {
     /// Records how far a peer has stored one log of a shard.
     pub(crate) fn learn_held(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         prefix: Prefix,
@@ -257,7 +257,7 @@ impl Replica {
         }
         match origin.node == self.me.node {
             // For a local log, handle the position as an acknowledgement, because a client's reply may be waiting for it.
-            true => self.on_acknowledge(turn, from, shard, origin, seq),
+            true => self.on_acknowledge(step, from, shard, origin, seq),
             false => *known = seq,
         }
     }

@@ -27,7 +27,7 @@ use crate::version::Stamp;
 
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::summaries::{SummaryAudit, visit_family};
 
 /// The in-memory state of the conflict log.
@@ -98,26 +98,26 @@ impl Maintenance {
     /// Records `conflict`. `met` holds the states of the two conflicting writes.
     pub(crate) fn keep_conflict(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         conflict: &Conflict,
         met: [&State; 2],
     ) {
         // No client can list such a conflict, and it would displace the conflicts of clients.
         if !conflict.row.is_of_endpoint() {
-            self.conflicts.keep(turn, conflict, met);
+            self.conflicts.keep(step, conflict, met);
         }
     }
 }
 
 impl Replica {
     /// Drops conflicts that exceed the size or age limit, or whose keyspace has left this region.
-    pub(crate) fn shorten_conflict_log(&mut self, turn: &mut Turn<'_>) {
-        self.maintenance.conflicts.shorten(turn);
+    pub(crate) fn shorten_conflict_log(&mut self, step: &mut Step<'_>) {
+        self.maintenance.conflicts.shorten(step);
         let found = &mut self.maintenance.conflicts.found;
         found.retain(|id, _| !self.topology.is_purged(*id));
         let departed = self.departed_keyspaces();
         let most = self.batches.swept_conflicts as u64;
-        self.maintenance.conflicts.sweep(turn, departed, most);
+        self.maintenance.conflicts.sweep(step, departed, most);
     }
 
     /// Compares the range, the size and the counts of the conflict log with the stored conflicts.
@@ -225,44 +225,44 @@ impl ConflictLog {
     }
 
     /// Records a conflict between two writes, and drops the recorded conflicts that those writes make obsolete.
-    fn keep(&mut self, turn: &mut Turn<'_>, conflict: &Conflict, writes: [&State; 2]) {
+    fn keep(&mut self, step: &mut Step<'_>, conflict: &Conflict, writes: [&State; 2]) {
         let row = &conflict.row;
         let Some((node, hlc)) = conflict.loser.stamp().and_then(written) else {
             return;
         };
-        let known = last(turn, row, node);
+        let known = last(step, row, node);
         if known.is_some_and(|(_, lost)| lost.stamp().is_some_and(|lost| lost.hlc >= hlc)) {
             // This conflict is a duplicate, or arrived after the conflict that replaced it.
             return;
         }
         for write in writes {
-            self.drop_replaced(turn, row, write);
+            self.drop_replaced(step, row, write);
         }
         let number = self.extent.next;
         let record = conflict.to_record();
         self.extent.next += 1;
         self.extent.bytes += record.len() as u64;
-        turn.put(Family::Ledger, layout::conflict(number), record);
-        turn.store(Family::Ledger, layout::conflict_of(row, node), &number);
+        step.put(Family::Ledger, layout::conflict(number), record);
+        step.store(Family::Ledger, layout::conflict_of(row, node), &number);
         *self.found.entry(row.shard().keyspace).or_default() += 1;
-        self.store_extent(turn);
-        self.shorten(turn);
+        self.store_extent(step);
+        self.shorten(step);
     }
 
     /// Drops a recorded conflict that `write` makes obsolete. That is the case if the conflict's losing value came from
     /// the same node as `write`, and the node has since overwritten that value itself.
-    fn drop_replaced(&mut self, turn: &mut Turn<'_>, row: &Row, write: &State) {
+    fn drop_replaced(&mut self, step: &mut Step<'_>, row: &Row, write: &State) {
         let writer = write.stamp().and_then(written);
-        if let Some((number, lost)) = writer.and_then(|(node, _)| last(turn, row, node))
+        if let Some((number, lost)) = writer.and_then(|(node, _)| last(step, row, node))
             && write.continues(&lost)
         {
-            self.drop_conflict(turn, number);
+            self.drop_conflict(step, number);
         }
     }
 
     /// Drops a bounded number of the oldest conflicts while the log exceeds its size or age limit.
-    fn shorten(&mut self, turn: &mut Turn<'_>) {
-        let now = Hlc::from_ms(turn.now.wall_ms);
+    fn shorten(&mut self, step: &mut Step<'_>) {
+        let now = Hlc::from_ms(step.now.wall_ms);
         let young = |found: Hlc| found.plus_ms(CONFLICT_LOG_AGE_MS) > now;
         let before = self.extent;
         for _ in 0..self.dropped_max {
@@ -271,25 +271,25 @@ impl ConflictLog {
             if first == next || (!too_large && young(self.oldest)) {
                 break;
             }
-            if let Some((oldest, _)) = read(turn, first) {
+            if let Some((oldest, _)) = read(step, first) {
                 self.oldest = oldest.found;
                 if !too_large && young(oldest.found) {
                     break;
                 }
             }
-            self.drop_conflict(turn, first);
+            self.drop_conflict(step, first);
             self.extent.first += 1;
             if self.extent.first == next {
                 self.extent.bytes = 0;
             }
         }
         if self.extent != before {
-            self.store_extent(turn);
+            self.store_extent(step);
         }
     }
 
     /// Checks up to `most` conflicts, and drops those of departed keyspaces. Starts again with the oldest conflict when `departed` changes.
-    fn sweep(&mut self, turn: &mut Turn<'_>, departed: KeyspaceRanges, most: u64) {
+    fn sweep(&mut self, step: &mut Step<'_>, departed: KeyspaceRanges, most: u64) {
         if departed != self.departed {
             (self.departed, self.swept) = (departed, 0);
         }
@@ -300,36 +300,36 @@ impl ConflictLog {
         self.swept = self.swept.max(before.first);
         let end = before.next.min(self.swept + most);
         while self.swept < end && bytes_read < self.swept_bytes_max {
-            if let Some((conflict, bytes)) = read(turn, self.swept) {
+            if let Some((conflict, bytes)) = read(step, self.swept) {
                 bytes_read += bytes;
                 if self.departed.contains(conflict.row.shard().keyspace) {
-                    self.drop_conflict(turn, self.swept);
+                    self.drop_conflict(step, self.swept);
                 }
             }
             self.swept += 1;
         }
         if self.extent != before {
-            self.store_extent(turn);
+            self.store_extent(step);
         }
     }
 
-    fn store_extent(&self, turn: &mut Turn<'_>) {
-        turn.store(Family::Ledger, layout::CONFLICT_LOG.into(), &self.extent);
+    fn store_extent(&self, step: &mut Step<'_>) {
+        step.store(Family::Ledger, layout::CONFLICT_LOG.into(), &self.extent);
     }
 
     /// Deletes a conflict, and the entry that indexes it by row and losing node, if that entry still points to this conflict.
-    fn drop_conflict(&mut self, turn: &mut Turn<'_>, number: u64) {
+    fn drop_conflict(&mut self, step: &mut Step<'_>, number: u64) {
         // The size of a damaged conflict cannot be read, so it stays in `extent.bytes` until the conflict log is empty.
-        if let Some((conflict, bytes)) = read(turn, number) {
+        if let Some((conflict, bytes)) = read(step, number) {
             self.extent.bytes = self.extent.bytes.saturating_sub(bytes);
             if let Some((node, _)) = conflict.loser.stamp().and_then(written) {
                 let place = layout::conflict_of(&conflict.row, node);
-                if turn.load(Family::Ledger, &place).ok().flatten() == Some(number) {
-                    turn.delete(Family::Ledger, place);
+                if step.load(Family::Ledger, &place).ok().flatten() == Some(number) {
+                    step.delete(Family::Ledger, place);
                 }
             }
         }
-        turn.delete(Family::Ledger, layout::conflict(number));
+        step.delete(Family::Ledger, layout::conflict(number));
     }
 }
 
@@ -339,15 +339,15 @@ fn written(stamp: &Stamp) -> Option<(NodeId, Hlc)> {
 }
 
 /// Finds the last conflict on `row` in which a write of `node` lost. Returns the conflict's number and the losing state.
-fn last(turn: &Turn<'_>, row: &Row, node: NodeId) -> Option<(u64, State)> {
-    let number = turn.load::<u64>(Family::Ledger, &layout::conflict_of(row, node));
+fn last(step: &Step<'_>, row: &Row, node: NodeId) -> Option<(u64, State)> {
+    let number = step.load::<u64>(Family::Ledger, &layout::conflict_of(row, node));
     let number = number.ok().flatten()?;
-    Some((number, read(turn, number)?.0.loser))
+    Some((number, read(step, number)?.0.loser))
 }
 
 /// A conflict and its stored size. A damaged conflict is treated as missing.
-fn read(turn: &Turn<'_>, number: u64) -> Option<(Conflict, u64)> {
-    let record = turn.get(Family::Ledger, &layout::conflict(number));
+fn read(step: &Step<'_>, number: u64) -> Option<(Conflict, u64)> {
+    let record = step.get(Family::Ledger, &layout::conflict(number));
     let record = record.ok().flatten()?;
     let conflict = Conflict::from_record(&record).ok()?;
     Some((conflict, record.len() as u64))
@@ -392,12 +392,12 @@ mod tests {
     }
 
     /// Records a conflict between the writes of two nodes. The first node's value has `bytes` bytes and loses.
-    fn meet(conflicts: &mut ConflictLog, turn: &mut Turn<'_>, key: u64, bytes: usize) {
-        let ms = turn.now.wall_ms;
+    fn meet(conflicts: &mut ConflictLog, step: &mut Step<'_>, key: u64, bytes: usize) {
+        let ms = step.now.wall_ms;
         let row = Row::new(KeyspaceId(0), 1, &key.to_be_bytes(), b"", None).unwrap();
         let (lost, won) = (write(1, ms, bytes), write(2, ms + 1, 1));
         let conflict = Conflict::between(&row, &lost, &won, Hlc::from_ms(ms)).unwrap();
-        conflicts.keep(turn, &conflict, [&lost, &won]);
+        conflicts.keep(step, &conflict, [&lost, &won]);
     }
 
     fn at(wall_ms: u64) -> Now {
@@ -407,8 +407,8 @@ mod tests {
         }
     }
 
-    fn kept(turn: &Turn<'_>, numbers: Range<u64>) -> Vec<u64> {
-        numbers.filter(|it| read(turn, *it).is_some()).collect()
+    fn kept(step: &Step<'_>, numbers: Range<u64>) -> Vec<u64> {
+        numbers.filter(|it| read(step, *it).is_some()).collect()
     }
 
     fn departed(ids: &[u16]) -> KeyspaceRanges {
@@ -431,66 +431,66 @@ mod tests {
     fn the_oldest_conflicts_are_dropped_at_the_size_limit() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
         conflicts.bytes_max = 10_000;
-        let mut turn = Turn::new(at(1000), &EmptyStore);
+        let mut step = Step::new(at(1000), &EmptyStore);
         for key in 0..50 {
-            meet(&mut conflicts, &mut turn, key, 900);
+            meet(&mut conflicts, &mut step, key, 900);
             assert!(conflicts.extent.bytes <= 10_000);
         }
-        let all = kept(&turn, 0..50);
+        let all = kept(&step, 0..50);
         assert_eq!(all, (50 - all.len() as u64..50).collect::<Vec<_>>());
         assert!((9..=11).contains(&all.len()), "{all:?}");
         // One large value displaces many small ones, and the same key can lose again.
-        meet(&mut conflicts, &mut turn, 0, 9_000);
-        assert_eq!(kept(&turn, 0..51), [50]);
+        meet(&mut conflicts, &mut step, 0, 9_000);
+        assert_eq!(kept(&step, 0..51), [50]);
     }
 
     #[test]
     fn conflicts_of_a_keyspace_that_left_the_region_are_dropped() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
-        let mut turn = Turn::new(at(1000), &EmptyStore);
-        meet(&mut conflicts, &mut turn, 1, 10);
-        meet(&mut conflicts, &mut turn, 2, 10);
-        conflicts.sweep(&mut turn, departed(&[1]), 2);
-        assert_eq!(kept(&turn, 0..2), [0, 1]);
-        conflicts.sweep(&mut turn, departed(&[0, 1]), 1);
-        assert_eq!(kept(&turn, 0..2), [1]);
-        conflicts.sweep(&mut turn, departed(&[0, 1]), 1);
-        assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
+        let mut step = Step::new(at(1000), &EmptyStore);
+        meet(&mut conflicts, &mut step, 1, 10);
+        meet(&mut conflicts, &mut step, 2, 10);
+        conflicts.sweep(&mut step, departed(&[1]), 2);
+        assert_eq!(kept(&step, 0..2), [0, 1]);
+        conflicts.sweep(&mut step, departed(&[0, 1]), 1);
+        assert_eq!(kept(&step, 0..2), [1]);
+        conflicts.sweep(&mut step, departed(&[0, 1]), 1);
+        assert_eq!((kept(&step, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 
     #[test]
     fn the_oldest_conflicts_are_dropped_at_the_age_limit() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
-        let mut turn = Turn::new(at(1000), &EmptyStore);
-        meet(&mut conflicts, &mut turn, 1, 10);
-        turn.now = at(1000 + CONFLICT_LOG_AGE_MS / 2);
-        meet(&mut conflicts, &mut turn, 2, 10);
-        turn.now = at(999 + CONFLICT_LOG_AGE_MS);
-        conflicts.shorten(&mut turn);
-        assert_eq!(kept(&turn, 0..2), [0, 1]);
-        turn.now = at(1001 + CONFLICT_LOG_AGE_MS);
-        conflicts.shorten(&mut turn);
-        assert_eq!(kept(&turn, 0..2), [1]);
-        turn.now = at(1001 + 2 * CONFLICT_LOG_AGE_MS);
-        conflicts.shorten(&mut turn);
-        assert_eq!((kept(&turn, 0..2), conflicts.extent.bytes), (vec![], 0));
+        let mut step = Step::new(at(1000), &EmptyStore);
+        meet(&mut conflicts, &mut step, 1, 10);
+        step.now = at(1000 + CONFLICT_LOG_AGE_MS / 2);
+        meet(&mut conflicts, &mut step, 2, 10);
+        step.now = at(999 + CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut step);
+        assert_eq!(kept(&step, 0..2), [0, 1]);
+        step.now = at(1001 + CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut step);
+        assert_eq!(kept(&step, 0..2), [1]);
+        step.now = at(1001 + 2 * CONFLICT_LOG_AGE_MS);
+        conflicts.shorten(&mut step);
+        assert_eq!((kept(&step, 0..2), conflicts.extent.bytes), (vec![], 0));
     }
 
     #[test]
     fn dropping_the_conflicts_of_a_keyspace_pauses_at_the_byte_limit_and_resumes() {
         let mut conflicts = ConflictLog::load(&EmptyStore);
-        let mut turn = Turn::new(at(1000), &EmptyStore);
+        let mut step = Step::new(at(1000), &EmptyStore);
         for key in 0..3 {
             meet(
                 &mut conflicts,
-                &mut turn,
+                &mut step,
                 key,
                 BatchSizes::default().swept_conflict_bytes / 2,
             );
         }
-        conflicts.sweep(&mut turn, departed(&[0]), 10);
-        assert_eq!(kept(&turn, 0..3), [2]);
-        conflicts.sweep(&mut turn, departed(&[0]), 10);
-        assert_eq!((kept(&turn, 0..3), conflicts.extent.bytes), (vec![], 0));
+        conflicts.sweep(&mut step, departed(&[0]), 10);
+        assert_eq!(kept(&step, 0..3), [2]);
+        conflicts.sweep(&mut step, departed(&[0]), 10);
+        assert_eq!((kept(&step, 0..3), conflicts.extent.bytes), (vec![], 0));
     }
 }

@@ -19,7 +19,7 @@ use crate::record::Record;
 
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::stored::range_after;
 use crate::replica::summaries::{StoredRows, SummaryAudit};
 
@@ -98,15 +98,15 @@ impl Replica {
     /// Continues to scan the shards that have deleted rows, until it finds tombstones that are old enough or uses up its budget.
     pub(crate) fn find_tombstones(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
     ) -> Result<Option<DeletedInShard>, Damaged> {
         let mut room = self.batches.tombstone_search_bytes;
         while room > 0 {
             let seen = self.maintenance.collection.search.seen.take();
-            let Some((shard, after)) = seen.or_else(|| self.next_deleted(turn)) else {
+            let Some((shard, after)) = seen.or_else(|| self.next_deleted(step)) else {
                 break;
             };
-            let (rows, last) = self.find_in(turn, shard, after.clone(), &mut room)?;
+            let (rows, last) = self.find_in(step, shard, after.clone(), &mut room)?;
             // Charge the budget for the shard itself. Even an empty shard costs a store lookup, and after a restart the search visits every
             // shard that was ever written.
             room = room.saturating_sub(COLLECT_ROW_BYTES);
@@ -138,8 +138,8 @@ impl Replica {
     }
 
     /// The next shard that has a sufficiently old deletion, and whose collection this replica currently leads.
-    fn next_deleted(&mut self, turn: &Turn<'_>) -> Option<(ShardId, Bytes)> {
-        let before = turn.now.oldest_kept(self.retention.deleted);
+    fn next_deleted(&mut self, step: &Step<'_>) -> Option<(ShardId, Bytes)> {
+        let before = step.now.oldest_kept(self.retention.deleted);
         for _ in 0..self.batches.tombstone_search_shards {
             let behind = self
                 .maintenance
@@ -156,7 +156,7 @@ impl Replica {
             let next = deleted.next().filter(|(since, _)| *since < before);
             self.maintenance.collection.search.passed = next.copied();
             let (_, shard) = self.maintenance.collection.search.passed?;
-            if self.may_collect(turn.now, shard) && self.leads(turn.now, shard) {
+            if self.may_collect(step.now, shard) && self.leads(step.now, shard) {
                 return Some((shard, Bytes::new()));
             }
         }
@@ -166,13 +166,13 @@ impl Replica {
     /// Scans a shard's rows after the key `after`. Returns the tombstones and the last scanned key, which is `None` at the end.
     fn find_in(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         after: Bytes,
         room: &mut usize,
     ) -> Result<DeletedRowsPage, Damaged> {
         let mut rows = Vec::new();
-        if !self.may_collect(turn.now, shard) {
+        if !self.may_collect(step.now, shard) {
             // A replica has become unavailable. Add the shard to `deleted` again, so that a later search covers the rest of it.
             self.note_deleted(shard, Hlc::ZERO);
             return Ok((rows, None));
@@ -182,9 +182,9 @@ impl Replica {
             // including one that is too recent.
             self.forget_deleted(shard);
         }
-        let before = turn.now.oldest_kept(self.retention.deleted);
+        let before = step.now.oldest_kept(self.retention.deleted);
         let mut first: Option<Hlc> = None;
-        let looked = visit_rows(turn, shard, &after, room, &mut |row, record| {
+        let looked = visit_rows(step, shard, &after, room, &mut |row, record| {
             if let Some(since) = record.ends()
                 && record.state.strong_version() <= COLLECTED_VERSION_MAX
             {
@@ -284,7 +284,7 @@ impl Replica {
 /// Visits a shard's rows after the key `after`, until the budget is used up or the callback returns `false`. Returns the last visited key,
 /// or `None` at the end of the shard.
 fn visit_rows(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     shard: ShardId,
     after: &Bytes,
     room: &mut usize,
@@ -294,7 +294,7 @@ fn visit_rows(
         return Ok(None);
     };
     let (mut last, mut failed) = (None, None);
-    turn.scan(Family::Data, &from, &to, &mut |key, value| {
+    step.scan(Family::Data, &from, &to, &mut |key, value| {
         if *room == 0 || last.as_ref().is_some_and(|(_, more)| !more) {
             return ControlFlow::Break(());
         }

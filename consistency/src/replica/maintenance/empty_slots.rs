@@ -26,7 +26,7 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::maintenance::tombstones::{NO_STATE, RoundKind};
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::stored::range_after;
 use crate::replica::summaries::{StoredRows, SummaryAudit};
 
@@ -78,15 +78,15 @@ impl Maintenance {
 
 impl Replica {
     /// Starts a round for the slots that remain of the last batch, or else for the next batch.
-    pub(super) fn collect_empty_slots(&mut self, turn: &mut Turn<'_>) -> Result<(), Damaged> {
-        if turn.now.monotonic < self.maintenance.collection.empty_slots.retry_at
-            || self.begin_empty_slot_round(turn)
+    pub(super) fn collect_empty_slots(&mut self, step: &mut Step<'_>) -> Result<(), Damaged> {
+        if step.now.monotonic < self.maintenance.collection.empty_slots.retry_at
+            || self.begin_empty_slot_round(step)
         {
             return Ok(());
         }
-        if let Some((shard, after)) = self.next_empty_slot_search(turn.now) {
-            self.find_empty_slots(turn, shard, &after)?;
-            self.begin_empty_slot_round(turn);
+        if let Some((shard, after)) = self.next_empty_slot_search(step.now) {
+            self.find_empty_slots(step, shard, &after)?;
+            self.begin_empty_slot_round(step);
         }
         Ok(())
     }
@@ -142,15 +142,15 @@ impl Replica {
     /// Scans a shard's slots after the key `after` for the next batch.
     fn find_empty_slots(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         after: &Bytes,
     ) -> Result<(), Damaged> {
         let (now, may_collect) = (
-            self.clock.moment(turn.now),
-            self.may_collect_slots(turn.now, shard),
+            self.clock.moment(step.now),
+            self.may_collect_slots(step.now, shard),
         );
-        let before = turn.now.oldest_kept(self.retention.deleted);
+        let before = step.now.oldest_kept(self.retention.deleted);
         let (mut room, rows_max) = (
             self.batches.tombstone_search_bytes,
             self.batches.collected_rows,
@@ -166,7 +166,7 @@ impl Replica {
             search.shards.remove(&shard);
         }
         let mut decoded = Ok(());
-        let scanned = turn.scan(Family::Slot, &from, &to, &mut |key, record| {
+        let scanned = step.scan(Family::Slot, &from, &to, &mut |key, record| {
             if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
                 match Accepted::from_slot_record(&record).map(|it| empty_since(&it.value)) {
                     Ok(Some(used)) if used < before => search.batch.push(row),
@@ -194,11 +194,11 @@ impl Replica {
     }
 
     /// Starts a round for those rows of the batch that are still absent and have an empty slot. Returns whether it did.
-    fn begin_empty_slot_round(&mut self, turn: &mut Turn<'_>) -> bool {
+    fn begin_empty_slot_round(&mut self, step: &mut Step<'_>) -> bool {
         let (mut slots, mut promised) = (Vec::new(), Ballot::ZERO);
         for row in std::mem::take(&mut self.maintenance.collection.empty_slots.batch) {
             // The slot of a row that exists is collected with that row's tombstone.
-            if let Ok((slot, None)) = self.load_row(turn, &row)
+            if let Ok((slot, None)) = self.load_row(step, &row)
                 && slot.value.as_deref().and_then(empty_since).is_some()
             {
                 promised = promised.max(slot.promised);
@@ -213,8 +213,8 @@ impl Replica {
             return false;
         };
         let (now, may_collect) = (
-            self.clock.moment(turn.now),
-            self.may_collect_slots(turn.now, shard),
+            self.clock.moment(step.now),
+            self.may_collect_slots(step.now, shard),
         );
         let search = &mut self.maintenance.collection.empty_slots;
         if search.rounds == ROUNDS_MAX || !may_collect {
@@ -223,7 +223,7 @@ impl Replica {
         }
         search.rounds += 1;
         search.batch = slots.iter().map(|it| it.row.clone()).collect();
-        self.begin_round(turn, RoundKind::EmptySlots, shard, slots, promised);
+        self.begin_round(step, RoundKind::EmptySlots, shard, slots, promised);
         true
     }
 }

@@ -20,17 +20,17 @@ use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// The chosen ballot of an internal row for which this voter has stored neither a promise nor a value.
     pub(super) fn missing_vote(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         record: &Record,
     ) -> Option<Ballot> {
-        let is_absent = |part| matches!(turn.get(Family::Slot, &layout::slot(row, part)), Ok(None));
+        let is_absent = |part| matches!(step.get(Family::Slot, &layout::slot(row, part)), Ok(None));
         let is_missing = row.is_internal()
             && self.allows(Capability::Transactions)
             && !record.retired
@@ -47,15 +47,15 @@ impl Replica {
     }
 
     /// Raises the shard's watermark above the values of this collection that this voter has missed.
-    pub(super) fn cover_missing_votes(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+    pub(super) fn cover_missing_votes(&mut self, step: &mut Step<'_>, request: &Collect) {
         let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
         else {
             return;
         };
         for Tombstone { row, accepted, .. } in request.rows.iter().filter(|it| it.row.is_internal())
         {
-            if let Ok(Some(record)) = self.record(turn, row)
-                && self.missing_vote(turn, row, &record) == Some(*accepted)
+            if let Ok(Some(record)) = self.record(step, row)
+                && self.missing_vote(step, row, &record) == Some(*accepted)
                 && !self.rules.broken(Mutant::MissingVoteNotCovered)
             {
                 watermarks.slots.raise(&Watermark {
@@ -65,6 +65,6 @@ impl Replica {
                 });
             }
         }
-        self.keep_watermarks(turn, request.shard, watermarks);
+        self.keep_watermarks(step, request.shard, watermarks);
     }
 }

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use super::tombstones::NO_STATE;
 use crate::key::{RegionId, Row};
 use crate::replica::Replica;
-use crate::replica::step::Turn;
-use crate::tombstone::{Collect, Finding, Step};
+use crate::replica::step::Step;
+use crate::tombstone::{Collect, Finding, Step as CollectStep};
 use crate::version::Ballot;
 
 /// Reported in place of a ballot by a replica that has already retired the row. It agrees with every ballot.
@@ -45,11 +45,11 @@ impl Replica {
     /// Adapts the request of another region's leader to this replica's slots, and returns the ballots to report.
     pub(super) fn localize_collection(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &mut Collect,
     ) -> Vec<Ballot> {
         request.rows.retain(|it| it.state != NO_STATE);
-        if request.step != Step::Agree {
+        if request.step != CollectStep::Agree {
             return Vec::new();
         }
         let mut ballots = Vec::new();
@@ -57,16 +57,16 @@ impl Replica {
             // The inspection that follows reports any damage.
             let row = &tombstone.row;
             let record = self
-                .record(turn, row)
+                .record(step, row)
                 .ok()
                 .flatten()
                 .filter(|it| !it.retired);
             let own = record.map(|record| {
                 let accepted = || {
-                    self.load_slot(turn, row)
+                    self.load_slot(step, row)
                         .map_or(Ballot::ZERO, |it| it.accepted)
                 };
-                self.missing_vote(turn, row, &record)
+                self.missing_vote(step, row, &record)
                     .unwrap_or_else(accepted)
             });
             // If a retired row has a slot again, the inspection finds another ballot than zero, and keeps the row.

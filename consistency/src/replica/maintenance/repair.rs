@@ -39,7 +39,7 @@ use crate::message::{Repair, secret};
 use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::replica::maintenance::Maintenance;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
 use crate::unstable::{Message, TaskKind};
@@ -193,9 +193,9 @@ impl Maintenance {
 /// Scheduling comparisons.
 impl Replica {
     /// Handles an operator's request to compare all shards with all peers now. With `mend`, differing rows are also repaired.
-    pub(crate) fn on_repair_wanted(&mut self, turn: &mut Turn<'_>, mend: bool) {
-        self.begin_sweep(turn.now.monotonic, mend, true);
-        self.start_comparisons(turn);
+    pub(crate) fn on_repair_wanted(&mut self, step: &mut Step<'_>, mend: bool) {
+        self.begin_sweep(step.now.monotonic, mend, true);
+        self.start_comparisons(step);
     }
 
     /// Compares all rows after this node has lost data. Only this node sweeps, so it must pass a row from one peer on to the others. The
@@ -287,8 +287,8 @@ impl Replica {
     }
 
     /// Runs periodically to start the comparisons that are due and abandon those whose peer is unresponsive.
-    pub(crate) fn advance_repairs(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn advance_repairs(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let repairs = &mut self.maintenance.repairs;
         if !repairs.passes.is_empty() {
             repairs.pace.remove_purged(|id| self.topology.is_purged(id));
@@ -324,13 +324,13 @@ impl Replica {
         if due <= now && self.maintenance.repairs.sweep.is_none() {
             self.begin_sweep(now, true, false);
         }
-        self.fetch_damaged(turn);
-        self.start_comparisons(turn);
+        self.fetch_damaged(step);
+        self.start_comparisons(step);
     }
 
     /// Starts pending comparisons, up to the concurrency limit.
-    fn start_comparisons(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    fn start_comparisons(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         while self.maintenance.repairs.led.len() < self.batches.caps.led_comparisons
             && let Some(sweep) = &mut self.maintenance.repairs.sweep
         {
@@ -396,8 +396,8 @@ impl Replica {
                 receiving: false,
             };
             self.maintenance.repairs.led.insert(number, led);
-            self.read_rows(turn, pass);
-            self.send_repair_message(turn, with, request);
+            self.read_rows(step, pass);
+            self.send_repair_message(step, with, request);
         }
     }
 
@@ -454,19 +454,19 @@ impl Replica {
 /// Scanning rows.
 impl Replica {
     /// Queues a scan, which then runs in small steps.
-    fn read_rows(&mut self, turn: &Turn<'_>, pass: Pass) {
+    fn read_rows(&mut self, step: &Step<'_>, pass: Pass) {
         self.maintenance.repairs.passes.push_back(pass);
-        self.set_repair_timer(turn);
+        self.set_repair_timer(step);
     }
 
-    fn set_repair_timer(&mut self, turn: &Turn<'_>) {
+    fn set_repair_timer(&mut self, step: &Step<'_>) {
         if self.maintenance.repairs.passes.is_empty() || self.maintenance.repairs.stepping {
             return;
         }
         let repairs = &mut self.maintenance.repairs;
         let urgent = repairs.passes.iter().any(|pass| pass.urgent);
         repairs.stepping = true;
-        let at = repairs.pace.schedule(turn.now.monotonic, urgent);
+        let at = repairs.pace.schedule(step.now.monotonic, urgent);
         self.set_timer(at, Timer::Task(TaskKind::Repair));
     }
 
@@ -477,19 +477,19 @@ impl Replica {
     }
 
     /// Runs one step of the next scan.
-    pub(crate) fn on_repair_timer(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_repair_timer(&mut self, step: &mut Step<'_>) {
         self.maintenance.repairs.stepping = false;
-        self.maintenance.repairs.pace.begin_step(turn.now.monotonic);
+        self.maintenance.repairs.pace.begin_step(step.now.monotonic);
         if let Some(mut pass) = self.maintenance.repairs.passes.pop_front() {
-            match pass.step(turn, &self.batches, self.rules, &|shard| {
+            match pass.advance(step, &self.batches, self.rules, &|shard| {
                 self.retired_in(shard)
             }) {
-                Ok(done) => self.after_step(turn, pass, done),
+                Ok(done) => self.after_step(step, pass, done),
                 Err(damage) => {
                     match damage.key.is_empty() {
                         false => self.maintenance.repairs.passes.push_back(pass),
                         true if pass.led => {
-                            self.abandon_comparison(turn.now.monotonic, pass.name.number)
+                            self.abandon_comparison(step.now.monotonic, pass.name.number)
                         }
                         true => {
                             self.maintenance
@@ -498,14 +498,14 @@ impl Replica {
                                 .remove(&(pass.name.with, pass.name.number));
                         }
                     }
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                 }
             }
         }
-        self.set_repair_timer(turn);
+        self.set_repair_timer(step);
     }
 
-    fn after_step(&mut self, turn: &mut Turn<'_>, mut pass: Pass, done: bool) {
+    fn after_step(&mut self, step: &mut Step<'_>, mut pass: Pass, done: bool) {
         let ComparisonId { with, number, .. } = pass.name;
         if let Some((shard, steps)) = pass.count_step() {
             self.maintenance.repairs.pace.measure(shard, steps);
@@ -523,26 +523,26 @@ impl Replica {
             }
             if told {
                 let last = done;
-                self.send_repair_message(turn, with, Repair::Rows { number, rows, last });
+                self.send_repair_message(step, with, Repair::Rows { number, rows, last });
             }
         }
         if !done {
             return self.maintenance.repairs.passes.push_back(pass);
         }
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         match pass.job {
             PassTask::Sketch { rows, symbols } if pass.led => {
                 if let Some(led) = self.maintenance.repairs.led.get_mut(&number) {
                     led.patience.wait(now);
                     led.ours = Some(Sketch { rows, symbols });
-                    self.decode_difference(turn, number);
+                    self.decode_difference(step, number);
                 }
             }
             PassTask::Sketch { rows, symbols } => {
                 if let Some(answer) = self.maintenance.repairs.answered.get_mut(&(with, number)) {
                     answer.patience.wait(now);
                     answer.sketch = Some(Sketch { rows, symbols });
-                    self.send_symbols(turn, with, number, 0..REPAIR_SYMBOLS_FIRST);
+                    self.send_symbols(step, with, number, 0..REPAIR_SYMBOLS_FIRST);
                 }
             }
             PassTask::Find { .. } if pass.led => {
@@ -550,7 +550,7 @@ impl Replica {
                     led.sending = false;
                     led.patience.wait(now);
                 }
-                self.end_comparison_if_done(turn, number);
+                self.end_comparison_if_done(step, number);
             }
             PassTask::Find { .. } => {
                 self.maintenance.repairs.answered.remove(&(with, number));
@@ -562,7 +562,7 @@ impl Replica {
 /// The leader's side.
 impl Replica {
     /// Subtracts the local sketch from the peer's symbols and tries to decode the difference. Does nothing until both are available.
-    fn decode_difference(&mut self, turn: &mut Turn<'_>, number: u64) {
+    fn decode_difference(&mut self, step: &mut Step<'_>, number: u64) {
         let Some(led) = self.maintenance.repairs.led.get_mut(&number) else {
             return;
         };
@@ -575,13 +575,13 @@ impl Replica {
         let with = led.name.with;
         let part = theirs.symbols.minus(&ours.symbols);
         match led.difference.receive(&part) {
-            Ok(Some(differing)) => self.differs(turn, number, &differing),
+            Ok(Some(differing)) => self.differs(step, number, &differing),
             Ok(None) => {
                 led.counts.extend(part.counts());
                 let first = led.difference.symbols();
                 let most = self.batches.caps.comparison_symbols as u32;
                 if first >= most {
-                    return self.exchange_all(turn, number);
+                    return self.exchange_all(step, number);
                 }
                 // Three symbols for every two differing rows are usually enough. If that estimate is too low, request at least a quarter
                 // more symbols each time.
@@ -589,36 +589,36 @@ impl Replica {
                 let expected = guess(&led.counts, more).saturating_mul(3) / 2;
                 let end = expected.max(first + first / 4) + REPAIR_SYMBOLS_FIRST / 3;
                 let end = end.min(most);
-                self.send_repair_message(turn, with, Repair::More { number, first, end });
+                self.send_repair_message(step, with, Repair::More { number, first, end });
             }
             // A duplicate message.
             Err(Undecodable::NotNext { .. }) => {}
-            Err(_) => self.abandon_comparison(turn.now.monotonic, number),
+            Err(_) => self.abandon_comparison(step.now.monotonic, number),
         }
     }
 
     /// Exchanges the rows that the decoded difference identifies.
-    fn differs(&mut self, turn: &mut Turn<'_>, number: u64, differing: &Differing) {
+    fn differs(&mut self, step: &mut Step<'_>, number: u64, differing: &Differing) {
         let hashes =
             |items: &[Item]| -> BTreeSet<u32> { items.iter().copied().map(hash_of).collect() };
         let (here, there) = (hashes(&differing.here), hashes(&differing.there));
         let rows = here.union(&there).count() as u64;
-        self.exchange(turn, number, rows, Some(here), Some(there));
+        self.exchange(step, number, rows, Some(here), Some(there));
     }
 
     /// Exchanges all rows, because too many differ for the sketch to identify them.
-    fn exchange_all(&mut self, turn: &mut Turn<'_>, number: u64) {
+    fn exchange_all(&mut self, step: &mut Step<'_>, number: u64) {
         let led = self.maintenance.repairs.led.get(&number);
         let rows = led
             .and_then(|led| led.ours.as_ref())
             .map_or(0, |it| it.rows);
-        self.exchange(turn, number, rows.max(1), None, None);
+        self.exchange(step, number, rows.max(1), None, None);
     }
 
     /// Sends the rows with the hashes `here`, and requests those with the hashes `there`. `None` means all rows.
     fn exchange(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         number: u64,
         rows: u64,
         here: Option<BTreeSet<u32>>,
@@ -644,34 +644,34 @@ impl Replica {
                 .as_ref()
                 .is_some_and(|it| it.urgent);
             let pass = Pass::led(name, &shards, PassTask::find(here), urgent);
-            self.read_rows(turn, pass);
+            self.read_rows(step, pass);
         }
         if receiving {
             let rows = there.map(|there| there.into_iter().collect());
-            self.send_repair_message(turn, with, Repair::Send { number, rows });
+            self.send_repair_message(step, with, Repair::Send { number, rows });
         } else {
             // The follower has nothing to send. `Later` ends the comparison there, so that the follower can accept another one.
-            self.send_repair_message(turn, with, Repair::Later { number });
+            self.send_repair_message(step, with, Repair::Later { number });
         }
-        self.end_comparison_if_done(turn, number);
+        self.end_comparison_if_done(step, number);
     }
 
     /// Ends the comparison once all differing rows have been sent and received.
-    fn end_comparison_if_done(&mut self, turn: &mut Turn<'_>, number: u64) {
+    fn end_comparison_if_done(&mut self, step: &mut Step<'_>, number: u64) {
         let led = self.maintenance.repairs.led.get(&number);
         if led.is_some_and(|led| led.ours.is_none() && !led.sending && !led.receiving) {
             self.maintenance.repairs.led.remove(&number);
-            self.start_comparisons(turn);
+            self.start_comparisons(step);
         }
     }
 }
 
 /// Handling repair messages.
 impl Replica {
-    fn send_repair_message(&mut self, turn: &mut Turn<'_>, to: NodeId, what: Repair) {
+    fn send_repair_message(&mut self, step: &mut Step<'_>, to: NodeId, what: Repair) {
         let pair = self.maintenance.repairs.pairs.entry(to).or_default();
         pair.bytes += what.to_record().len() as u64;
-        self.send(turn, to, Message::Repair(what));
+        self.send(step, to, Message::Repair(what));
     }
 
     /// The comparison with this peer and number, if this replica leads it.
@@ -681,7 +681,7 @@ impl Replica {
     }
 
     /// Handles a repair message from a peer.
-    pub(crate) fn on_repair(&mut self, turn: &mut Turn<'_>, from: NodeId, what: Repair) {
+    pub(crate) fn on_repair(&mut self, step: &mut Step<'_>, from: NodeId, what: Repair) {
         let pair = self.maintenance.repairs.pairs.entry(from).or_default();
         pair.bytes += what.to_record().len() as u64;
         match what {
@@ -698,11 +698,11 @@ impl Replica {
                     secret: secret(key),
                 };
                 let (first, last) = shards;
-                self.on_compare(turn, name, first, last, applied, urgent);
+                self.on_compare(step, name, first, last, applied, urgent);
             }
             Repair::Later { number } => {
                 if self.led_comparison(from, number).is_some() {
-                    self.abandon_comparison(turn.now.monotonic, number);
+                    self.abandon_comparison(step.now.monotonic, number);
                 } else {
                     self.maintenance.repairs.answered.remove(&(from, number));
                 }
@@ -712,39 +712,39 @@ impl Replica {
                 rows,
                 symbols,
             } => {
-                let now = turn.now.monotonic;
+                let now = step.now.monotonic;
                 if let Some(led) = self.led_comparison(from, number) {
                     led.theirs = Some(Sketch { rows, symbols });
                     if led.ours.is_some() {
                         led.patience.wait(now);
                     }
-                    self.decode_difference(turn, number);
+                    self.decode_difference(step, number);
                 }
             }
             Repair::More { number, first, end } => {
-                self.send_symbols(turn, from, number, first..end);
+                self.send_symbols(step, from, number, first..end);
             }
-            Repair::Send { number, rows } => self.send_rows(turn, from, number, rows),
-            Repair::Rows { number, rows, last } => self.on_rows(turn, from, number, rows, last),
-            Repair::Fetch { rows } => self.on_fetch(turn, from, rows),
+            Repair::Send { number, rows } => self.send_rows(step, from, number, rows),
+            Repair::Rows { number, rows, last } => self.on_rows(step, from, number, rows, last),
+            Repair::Fetch { rows } => self.on_fetch(step, from, rows),
             Repair::Fetched {
                 rows,
                 ends,
                 retired,
-            } => self.on_fetched(turn, from, rows, &ends, retired),
+            } => self.on_fetched(step, from, rows, &ends, retired),
         }
     }
 
     /// Handles a batch of differing rows from a peer.
     fn on_rows(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         number: u64,
         rows: Vec<SentRow>,
         last: bool,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let mut mend = true;
         if let Some(led) = self.led_comparison(from, number) {
             led.patience.wait(now);
@@ -753,15 +753,15 @@ impl Replica {
             self.sample_differing_rows(from, &rows);
         }
         for row in rows.into_iter().filter(|_| mend) {
-            self.repair_row(turn, from, row);
+            self.repair_row(step, from, row);
         }
-        self.end_comparison_if_done(turn, number);
+        self.end_comparison_if_done(step, number);
     }
 
     /// Handles a leader's request for a sketch.
     fn on_compare(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         name: ComparisonId,
         first: ShardId,
         last: ShardId,
@@ -777,7 +777,7 @@ impl Replica {
         let near = self.applied_in_all(&shards).abs_diff(applied) <= REPAIR_LAG_MAX;
         let room = self.maintenance.repairs.answered.len() < self.batches.caps.followed_comparisons;
         if !(near && room && self.may_compare(&shards)) {
-            return self.send_repair_message(turn, with, Repair::Later { number });
+            return self.send_repair_message(step, with, Repair::Later { number });
         }
         if let Some(before) = self.maintenance.repairs.answered.remove(&(with, number)) {
             // A comparison with this number exists, so the request is a duplicate or the leader has restarted. Drop the earlier scan.
@@ -791,19 +791,19 @@ impl Replica {
             name,
             shards,
             urgent,
-            patience: ComparisonTimeout::new(turn.now.monotonic),
+            patience: ComparisonTimeout::new(step.now.monotonic),
             sketch: None,
         };
         self.maintenance
             .repairs
             .answered
             .insert((with, number), answer);
-        self.read_rows(turn, pass);
+        self.read_rows(step, pass);
     }
 
     fn send_symbols(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         with: NodeId,
         number: u64,
         range: std::ops::Range<u32>,
@@ -814,7 +814,7 @@ impl Replica {
         let Some(sketch) = &answer.sketch else {
             return;
         };
-        answer.patience.wait(turn.now.monotonic);
+        answer.patience.wait(step.now.monotonic);
         let (rows, symbols) = (sketch.rows, sketch.symbols.part(range));
         if !symbols.range().is_empty() {
             let answer = Repair::Symbols {
@@ -822,31 +822,31 @@ impl Replica {
                 rows,
                 symbols,
             };
-            self.send_repair_message(turn, with, answer);
+            self.send_repair_message(step, with, answer);
         }
     }
 
     /// Handles a leader's request for rows.
-    fn send_rows(&mut self, turn: &Turn<'_>, with: NodeId, number: u64, rows: Option<Vec<u32>>) {
+    fn send_rows(&mut self, step: &Step<'_>, with: NodeId, number: u64, rows: Option<Vec<u32>>) {
         let answer = self.maintenance.repairs.answered.get_mut(&(with, number));
         if let Some(answer) = answer.filter(|answer| answer.sketch.is_some()) {
             answer.sketch = None;
-            answer.patience = ComparisonTimeout::new(turn.now.monotonic);
+            answer.patience = ComparisonTimeout::new(step.now.monotonic);
             let pass = Pass::answered(
                 answer.name,
                 &answer.shards,
                 PassTask::find(rows),
                 answer.urgent,
             );
-            self.read_rows(turn, pass);
+            self.read_rows(step, pass);
         }
     }
 
     /// Merges a peer's version of a differing row.
-    fn repair_row(&mut self, turn: &mut Turn<'_>, from: NodeId, (row, (retired, record)): SentRow) {
+    fn repair_row(&mut self, step: &mut Step<'_>, from: NodeId, (row, (retired, record)): SentRow) {
         let Ok(record) = Record::from_record(&record) else {
             // The record has a newer format, or was damaged in transit.
-            turn.note(Note::DamageMet);
+            step.note(Note::DamageMet);
             return;
         };
         let shard = row.shard();
@@ -858,14 +858,14 @@ impl Replica {
             // The sender may have read the row while it still had data that this replica has garbage-collected. Merging could restore that
             // data, so skip the row and compare the shard again later.
             if !self.rules.broken(Mutant::RefusedForGood) {
-                self.compare_again(turn.now.monotonic, from, shard);
+                self.compare_again(step.now.monotonic, from, shard);
             }
-            return self.align_watermarks(turn, shard);
+            return self.align_watermarks(step, shard);
         }
         // The two rows are normally merged, because a disk fault may have affected either one. The sender's row replaces the local row only
         // if it is newer, and if the sender may have garbage-collected the local row's contents.
         let behind = watermarks.retired < retired;
-        let outdated = self.record(turn, &row).is_ok_and(|mine| {
+        let outdated = self.record(step, &row).is_ok_and(|mine| {
             mine.is_some_and(|mine| {
                 (mine.retired || behind) && mine.touched.newest() < record.touched.newest()
             })
@@ -873,14 +873,14 @@ impl Replica {
         let retired = if outdated { retired } else { Hlc::ZERO };
         // A change does not count as a repair if replication would have delivered it anyway.
         let missed = self.missing(shard, &record.touched).is_empty();
-        match self.join_row(turn, &row, record, retired) {
+        match self.join_row(step, &row, record, retired) {
             Ok(true) if missed => {
-                self.count_repaired_row(turn, from);
-                self.queue_unchecked_row(turn, &row);
+                self.count_repaired_row(step, from);
+                self.queue_unchecked_row(step, &row);
             }
             Ok(_) => {}
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
             }
         }
     }
@@ -891,8 +891,8 @@ impl Replica {
         rows.iter().for_each(|(row, _)| pair.name(row));
     }
 
-    fn count_repaired_row(&mut self, turn: &mut Turn<'_>, with: NodeId) {
-        turn.note(Note::RowMended);
+    fn count_repaired_row(&mut self, step: &mut Step<'_>, with: NodeId) {
+        step.note(Note::RowMended);
         self.maintenance
             .repairs
             .pairs

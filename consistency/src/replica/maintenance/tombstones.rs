@@ -49,7 +49,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, StrongValue, Watermark};
-use crate::tombstone::{Collect, Collected, Finding, Step, Tombstone};
+use crate::tombstone::{Collect, Collected, Finding, Step as CollectStep, Tombstone};
 use crate::unstable::{Capability, Message, TaskKind};
 use crate::version::{Ballot, Origin, Seq};
 
@@ -57,7 +57,7 @@ use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};
 use crate::replica::maintenance::empty_slots::EmptySlotSearch;
 use crate::replica::maintenance::regional_votes::RegionalBallots;
 use crate::replica::shard::{Shard, Watermarks};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Timer};
 
@@ -145,18 +145,18 @@ impl CollectionRound {
 /// The leader's side.
 impl Replica {
     /// Continues the collections and the searches.
-    pub(crate) fn on_collect_timer(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_collect_timer(&mut self, step: &mut Step<'_>) {
         if !self.time.is_guess()
-            && let Err(damage) = self.advance_collection(turn)
+            && let Err(damage) = self.advance_collection(step)
         {
-            self.handle_damage(turn, damage);
+            self.handle_damage(step, damage);
         }
         let rounds_max = self.batches.collection_rounds;
         let pause = match self.maintenance.collection.is_searching(rounds_max) {
             true => COLLECT_STEP_MS,
             false => COLLECT_LOOK_MS,
         };
-        self.schedule_collection(turn.now.monotonic + Duration::from_millis(pause));
+        self.schedule_collection(step.now.monotonic + Duration::from_millis(pause));
     }
 
     /// The rows of the collection with this round number, or with `None`, of those that the timer can complete.
@@ -184,8 +184,8 @@ impl Replica {
         self.set_timer(at, Timer::Task(TaskKind::Collect));
     }
 
-    fn advance_collection(&mut self, turn: &mut Turn<'_>) -> Result<(), Damaged> {
-        let now = turn.now.monotonic;
+    fn advance_collection(&mut self, step: &mut Step<'_>) -> Result<(), Damaged> {
+        let now = step.now.monotonic;
         if !self.votes() {
             self.maintenance.collection.abandon();
             return Ok(());
@@ -195,21 +195,21 @@ impl Replica {
         let may_search = collection.may_search(self.batches.collection_rounds);
         let due = collection.rounds.values().filter(|it| now >= it.again_at);
         for number in due.map(|it| it.request.round).collect::<Vec<_>>() {
-            self.send_collect_requests(turn, number);
+            self.send_collect_requests(step, number);
         }
         if may_search {
             self.retry_tombstone_batch();
-            if let Some((shard, rows)) = self.find_tombstones(turn)? {
-                self.begin_collection(turn, shard, rows);
+            if let Some((shard, rows)) = self.find_tombstones(step)? {
+                self.begin_collection(step, shard, rows);
             }
         }
         if !self.maintenance.collection.has(RoundKind::EmptySlots) {
-            self.collect_empty_slots(turn)?;
+            self.collect_empty_slots(step)?;
         }
         Ok(())
     }
 
-    fn begin_collection(&mut self, turn: &mut Turn<'_>, shard: ShardId, rows: DeletedRows) {
+    fn begin_collection(&mut self, step: &mut Step<'_>, shard: ShardId, rows: DeletedRows) {
         let mut tombstones = Vec::new();
         let mut promised = Ballot::ZERO;
         let mut unsettled = Vec::new();
@@ -217,7 +217,7 @@ impl Replica {
         // already retired, because the voters may have removed those rows and would not collect them again.
         let serves = self.serves(shard);
         for (row, record) in rows.into_iter().filter(|(_, it)| serves || it.retired) {
-            let Ok(slot) = self.load_slot(turn, &row) else {
+            let Ok(slot) = self.load_slot(step, &row) else {
                 continue;
             };
             // An empty slot is collected first, in a round of its own.
@@ -232,7 +232,7 @@ impl Replica {
                 continue;
             }
             promised = promised.max(slot.promised);
-            let missing = self.missing_vote(turn, &row, &record);
+            let missing = self.missing_vote(step, &row, &record);
             tombstones.push(Tombstone {
                 row,
                 state: record.state.digest(),
@@ -244,34 +244,34 @@ impl Replica {
             true => RoundKind::InternalRows,
             false => RoundKind::Tombstones,
         };
-        self.absorb_deletions(turn, kind, unsettled);
+        self.absorb_deletions(step, kind, unsettled);
         if !tombstones.is_empty() {
-            self.begin_round(turn, kind, shard, tombstones, promised);
+            self.begin_round(step, kind, shard, tombstones, promised);
         }
     }
 
     /// Starts a collection without rows, because a peer's `retired` watermark is lower than this replica's. Nothing happens while a
     /// recent collection may still raise the peer's watermark. The caller tries again as long as the difference lasts.
-    pub(crate) fn align_watermarks(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn align_watermarks(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let ends_ms = self.retired_in(shard).ms().saturating_add(COLLECT_ROUND_MS);
         if !self.maintenance.collection.has(RoundKind::Tombstones)
             && self.votes()
-            && self.may_collect(turn.now, shard)
-            && ends_ms < self.clock.moment(turn.now).ms()
+            && self.may_collect(step.now, shard)
+            && ends_ms < self.clock.moment(step.now).ms()
         {
-            self.begin_round(turn, RoundKind::Tombstones, shard, Vec::new(), Ballot::ZERO);
+            self.begin_round(step, RoundKind::Tombstones, shard, Vec::new(), Ballot::ZERO);
         }
     }
 
     pub(super) fn begin_round(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         kind: RoundKind,
         shard: ShardId,
         tombstones: Vec<Tombstone>,
         promised: Ballot,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let number = self.fresh_round();
         // This is the leader's own agree phase. An operation in progress may still log a value from before the deletion, which would win
         // over the retired tombstones of the other replicas.
@@ -293,8 +293,8 @@ impl Replica {
             request: Collect {
                 shard,
                 round: number,
-                step: Step::Agree,
-                moment: self.clock.read(turn.now),
+                step: CollectStep::Agree,
+                moment: self.clock.read(step.now),
                 rows: tombstones,
                 promised,
                 without: self.outdated_in(shard),
@@ -302,10 +302,10 @@ impl Replica {
             },
         };
         round.learn_logged(&self.logged_in(shard));
-        self.cover_missing_votes(turn, &round.request);
+        self.cover_missing_votes(step, &round.request);
         self.note_agreed(&round.request);
         self.maintenance.collection.rounds.insert(number, round);
-        self.send_collect_requests(turn, number);
+        self.send_collect_requests(step, number);
     }
 
     fn starts_in(&self, shard: ShardId) -> Vec<u64> {
@@ -340,7 +340,7 @@ impl Replica {
 
     /// Runs a Paxos round for rows that were deleted at the `eventual` level. The accepted value in a row's slot must include such a
     /// deletion before the tombstone can be collected.
-    fn absorb_deletions(&mut self, turn: &mut Turn<'_>, kind: RoundKind, rows: Vec<Row>) {
+    fn absorb_deletions(&mut self, step: &mut Step<'_>, kind: RoundKind, rows: Vec<Row>) {
         // The proposal of an empty value is cheap, because it needs no log entry.
         let is_empty = kind == RoundKind::EmptySlots;
         let limit = if is_empty {
@@ -352,34 +352,34 @@ impl Replica {
             let retired = |record: Record| record.retired;
             let is_retired = !is_empty
                 && self
-                    .record(turn, &row)
+                    .record(step, &row)
                     .is_ok_and(|it| it.is_none_or(retired));
             if !is_retired && !self.strong.coordinates(&row) && self.serves(row.shard()) {
-                self.note_votes_fixed(turn, kind);
-                self.propose_row(turn, row);
+                self.note_votes_fixed(step, kind);
+                self.propose_row(step, row);
             }
         }
     }
 
     /// Records that another round for the same rows may succeed soon.
-    fn note_votes_fixed(&mut self, turn: &Turn<'_>, kind: RoundKind) {
+    fn note_votes_fixed(&mut self, step: &Step<'_>, kind: RoundKind) {
         let collection = &mut self.maintenance.collection;
         match kind {
             RoundKind::Tombstones => collection.search.votes_fixed = true,
-            RoundKind::EmptySlots => collection.empty_slots.delay_retry(turn.now.monotonic),
+            RoundKind::EmptySlots => collection.empty_slots.delay_retry(step.now.monotonic),
             RoundKind::InternalRows => {}
         }
     }
 
     /// Sends this phase's request to the replicas that have not responded. Advances to the next phase once all have.
-    fn send_collect_requests(&mut self, turn: &mut Turn<'_>, number: u64) {
-        let now = turn.now.monotonic;
+    fn send_collect_requests(&mut self, step: &mut Step<'_>, number: u64) {
+        let now = step.now.monotonic;
         let Some(round) = self.maintenance.collection.rounds.get_mut(&number) else {
             return;
         };
         round.again_at = now + Duration::from_millis(COLLECT_AGAIN_MS);
         if round.awaited.is_empty() {
-            return self.next_step(turn, number);
+            return self.next_step(step, number);
         }
         let (awaited, request) = (round.awaited.clone(), round.request.clone());
         let regional = round.regional.clone();
@@ -388,14 +388,14 @@ impl Replica {
             if let Some(region) = self.region_apart(request.shard, node) {
                 regional.address(&mut request, region);
             }
-            self.send(turn, node, Message::Collect(request));
+            self.send(step, node, Message::Collect(request));
         }
     }
 
     /// Handles a replica's response in the current phase.
     pub(crate) fn on_collected(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         answer: Collected,
         ballots: &[Ballot],
@@ -410,7 +410,7 @@ impl Replica {
         if !fits || !round.awaited.remove(&from) {
             return;
         }
-        if answer.step == Step::Agree {
+        if answer.step == CollectStep::Agree {
             round.learn_logged(&answer.logged);
             round.request.promised = round.request.promised.max(answer.promised);
         }
@@ -439,39 +439,39 @@ impl Replica {
             // The other region repairs its own votes.
             behind.clear();
             if !std::mem::take(&mut ahead).is_empty() {
-                self.note_votes_fixed(turn, kind);
+                self.note_votes_fixed(step, kind);
             }
         }
         let mut room = self.batches.resent_vote_bytes;
         for row in behind {
-            self.send_accepted(turn, kind, from, row, &mut room);
+            self.send_accepted(step, kind, from, row, &mut room);
         }
-        self.propose_again(turn, kind, ahead);
+        self.propose_again(step, kind, ahead);
         if done {
-            self.next_step(turn, answer.round);
+            self.next_step(step, answer.round);
         }
     }
 
     /// Starts a new proposal for each row for which a voter has a higher ballot than the leader sent in its request. If the leader
     /// has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could answer each other's proposals
     /// with new proposals, and never agree.
-    fn propose_again(&mut self, turn: &mut Turn<'_>, kind: RoundKind, proposed: Vec<Tombstone>) {
+    fn propose_again(&mut self, step: &mut Step<'_>, kind: RoundKind, proposed: Vec<Tombstone>) {
         let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |proposed: &Tombstone| {
-            let slot = self.load_slot(turn, &proposed.row);
+            let slot = self.load_slot(step, &proposed.row);
             slot.is_ok_and(|slot| slot.accepted > proposed.accepted) && !duels
         };
         let (moved, same): (Vec<_>, Vec<_>) = proposed.into_iter().partition(has_moved);
         if !moved.is_empty() {
-            self.note_votes_fixed(turn, kind);
+            self.note_votes_fixed(step, kind);
         }
-        self.absorb_deletions(turn, kind, same.into_iter().map(|it| it.row).collect());
+        self.absorb_deletions(step, kind, same.into_iter().map(|it| it.row).collect());
     }
 
     /// Sends a deletion that other voters have accepted to a voter that missed it. This repeats the original proposer's accept request.
     fn send_accepted(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         kind: RoundKind,
         to: NodeId,
         row: Row,
@@ -481,7 +481,7 @@ impl Replica {
             accepted,
             value: Some(value),
             ..
-        }) = self.load_slot(turn, &row)
+        }) = self.load_slot(step, &row)
         else {
             return;
         };
@@ -495,12 +495,12 @@ impl Replica {
             value,
             next: None,
         };
-        self.note_votes_fixed(turn, kind);
-        self.send(turn, to, accept);
+        self.note_votes_fixed(step, kind);
+        self.send(step, to, accept);
     }
 
     /// Advances to the next phase, after all replicas have responded.
-    fn next_step(&mut self, turn: &mut Turn<'_>, number: u64) {
+    fn next_step(&mut self, step: &mut Step<'_>, number: u64) {
         let Some(mut round) = self.maintenance.collection.rounds.remove(&number) else {
             return;
         };
@@ -511,16 +511,16 @@ impl Replica {
         if (round.request.rows.is_empty() && !round.began_empty) || !same {
             return;
         }
-        if round.request.step == Step::Agree {
-            round.request.step = Step::Retire;
+        if round.request.step == CollectStep::Agree {
+            round.request.step = CollectStep::Retire;
             if self.rules.broken(Mutant::ForgottenWhenAgreed) {
-                round.request.step = Step::Forget;
+                round.request.step = CollectStep::Forget;
             }
             round.request.logged = std::mem::take(&mut round.logged).into_iter().collect();
             round.awaited = self.others_of(shard);
-            if round.request.step == Step::Retire && !round.awaited.is_empty() {
+            if round.request.step == CollectStep::Retire && !round.awaited.is_empty() {
                 self.maintenance.collection.rounds.insert(number, round);
-                return self.send_collect_requests(turn, number);
+                return self.send_collect_requests(step, number);
             }
         }
         if !self.has_all(&round.request) {
@@ -528,21 +528,21 @@ impl Replica {
             self.maintenance.collection.rounds.insert(number, round);
             return;
         }
-        let Some(findings) = self.inspect_all(turn, &round.request) else {
+        let Some(findings) = self.inspect_all(step, &round.request) else {
             return;
         };
         round.same = findings.iter().map(|it| it.0 == Finding::Same).collect();
         round.narrow();
-        round.request.step = Step::Forget;
-        self.retire(turn, &round.request);
-        self.forget(turn, &round.request);
+        round.request.step = CollectStep::Forget;
+        self.retire(step, &round.request);
+        self.forget(step, &round.request);
         for node in self.others_of(shard) {
-            self.send(turn, node, Message::Collect(round.request.clone()));
+            self.send(step, node, Message::Collect(round.request.clone()));
         }
         // There may be more tombstones, so resume the search soon.
         if round.kind != RoundKind::InternalRows {
             let soon = Duration::from_millis(COLLECT_STEP_MS);
-            self.schedule_collection(turn.now.monotonic + soon);
+            self.schedule_collection(step.now.monotonic + soon);
         }
     }
 }
@@ -560,7 +560,7 @@ impl Replica {
     }
 
     /// Handles a request from the leader of a collection.
-    pub(crate) fn on_collect(&mut self, turn: &mut Turn<'_>, from: NodeId, mut request: Collect) {
+    pub(crate) fn on_collect(&mut self, step: &mut Step<'_>, from: NodeId, mut request: Collect) {
         let held = self.shards.get(&request.shard);
         let takes_part =
             |held: &Shard| held.holders().contains(from) && self.is_at_rest(request.shard);
@@ -571,18 +571,18 @@ impl Replica {
             // Do not respond yet. The leader repeats the request, and this replica may have caught up by then.
             return;
         }
-        if request.step == Step::Forget {
-            return self.forget(turn, &request);
+        if request.step == CollectStep::Forget {
+            return self.forget(step, &request);
         }
         let (is_apart, rows) = (self.votes_apart(request.shard, from), request.rows.len());
         let ballots = match is_apart {
-            true => self.localize_collection(turn, &mut request),
+            true => self.localize_collection(step, &mut request),
             false => Vec::new(),
         };
-        if request.step == Step::Agree {
-            self.cover_missing_votes(turn, &request);
+        if request.step == CollectStep::Agree {
+            self.cover_missing_votes(step, &request);
         }
-        let Some(findings) = self.inspect_all(turn, &request) else {
+        let Some(findings) = self.inspect_all(step, &request) else {
             return;
         };
         let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
@@ -591,28 +591,28 @@ impl Replica {
         let needs_own_turn = is_apart
             && findings.iter().any(|it| it.0 == Finding::Ahead)
             && !self.rules.broken(Mutant::YieldsToBlockedLeader);
-        if request.step == Step::Agree
+        if request.step == CollectStep::Agree
             && request.rows.last().is_some_and(is_internal)
             && !needs_own_turn
         {
-            self.yield_collection(turn.now.monotonic, from, request.shard);
+            self.yield_collection(step.now.monotonic, from, request.shard);
         }
         let mut found = findings.iter();
         let mut agreed = request.clone();
         agreed
             .rows
             .retain(|_| found.next().is_some_and(|it| it.0 == Finding::Same));
-        if request.step == Step::Retire {
-            self.retire(turn, &agreed);
+        if request.step == CollectStep::Retire {
+            self.retire(step, &agreed);
         } else {
             self.note_agreed(&agreed);
             if !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
-                self.drop_former_votes(turn, &agreed);
+                self.drop_former_votes(step, &agreed);
             }
         }
         if is_apart {
             let rows = self.unabsorbed_deletions(&request, &findings);
-            self.absorb_deletions(turn, RoundKind::Tombstones, rows);
+            self.absorb_deletions(step, RoundKind::Tombstones, rows);
         }
         let mut answer = Collected {
             shard: request.shard,
@@ -624,7 +624,7 @@ impl Replica {
         };
         // The empty slots of another region do not concern this replica.
         answer.findings.resize(rows, Finding::Same);
-        self.send(turn, from, Message::Collected(answer, ballots));
+        self.send(step, from, Message::Collected(answer, ballots));
     }
 
     /// Whether a collection began too long ago to drop slots or retire rows here. A peer may have copied the slots or rows since, and would
@@ -664,7 +664,7 @@ impl Replica {
     /// a record is damaged.
     fn inspect_all(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         request: &Collect,
     ) -> Option<Vec<(Finding, Ballot)>> {
         let busy: BTreeSet<&Row> = self.strong.rows().collect();
@@ -675,12 +675,12 @@ impl Replica {
             .iter()
             .map(|tombstone| match is_used(&tombstone.row) {
                 true => Ok((Finding::Other, Ballot::ZERO)),
-                false => self.inspect(turn, request, tombstone),
+                false => self.inspect(step, request, tombstone),
             });
         match found.collect::<Result<Vec<_>, Damaged>>() {
             Ok(found) => Some(found),
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 None
             }
         }
@@ -688,13 +688,13 @@ impl Replica {
 
     fn inspect(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &Collect,
         tombstone: &Tombstone,
     ) -> Result<(Finding, Ballot), Damaged> {
-        let record = self.record(turn, &tombstone.row)?;
-        let slot = self.load_slot(turn, &tombstone.row)?;
-        let moment = self.clock.moment(turn.now);
+        let record = self.record(step, &tombstone.row)?;
+        let slot = self.load_slot(step, &tombstone.row)?;
+        let moment = self.clock.moment(step.now);
         let has_state = tombstone.state != NO_STATE;
         // A read-only replica may have missed the phase in which the voters retired a tombstone. The voters repeat that phase only after
         // they have collected the row's empty slot, so the tombstone must not block the slot's collection.
@@ -709,7 +709,7 @@ impl Replica {
         let unlogged =
             slot.value.as_ref().is_some_and(|it| it.state.is_some()) && chosen < slot.accepted;
         // Dropping the slot would discard the recorded outcomes of requests, so keep a slot that has recent ones.
-        let mut remembered = turn.now.oldest_kept(self.retention.deleted);
+        let mut remembered = step.now.oldest_kept(self.retention.deleted);
         if tombstone.row.is_internal() {
             remembered = remembered.min(self.request_time_bound(request));
         }
@@ -719,7 +719,7 @@ impl Replica {
             .is_some_and(|value| value.watermark(slot.promised).issued >= remembered);
         // A proposer whose ballot was promised after the agree phase may still propose the deleted value, so such a row must
         // not be retired.
-        let late = request.step > Step::Agree && slot.promised > request.promised;
+        let late = request.step > CollectStep::Agree && slot.promised > request.promised;
         // Before stored format 4, an empty slot is dropped together with a retired row. From then on, it needs a round of its own.
         let is_ignored = |it: &StrongValue| {
             it.state.is_none() && !it.has_intents() && !self.allows(Capability::EmptySlotRounds)
@@ -732,7 +732,7 @@ impl Replica {
             && (has_state || self.rules.broken(Mutant::EmptySlotNotAcceptedByAll));
         let missing = record
             .as_ref()
-            .and_then(|it| self.missing_vote(turn, &tombstone.row, it));
+            .and_then(|it| self.missing_vote(step, &tombstone.row, it));
         let is_read_only =
             !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(request))
@@ -767,26 +767,26 @@ impl Replica {
 
     /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may hold values
     /// from before the deletion. If they remained, a node that recovers its slots after a data loss would find only those old values.
-    fn drop_former_votes(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+    fn drop_former_votes(&mut self, step: &mut Step<'_>, request: &Collect) {
         let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
         else {
             return;
         };
         for Tombstone { row, .. } in &request.rows {
-            if let Ok(slot @ Slot { value: Some(_), .. }) = self.load_slot(turn, row) {
-                watermarks.slots.raise(&self.drop_slot(turn, row, slot));
+            if let Ok(slot @ Slot { value: Some(_), .. }) = self.load_slot(step, row) {
+                watermarks.slots.raise(&self.drop_slot(step, row, slot));
             }
         }
-        self.keep_watermarks(turn, request.shard, watermarks);
+        self.keep_watermarks(step, request.shard, watermarks);
     }
 
     /// Deletes a row's slot, and returns the watermark that must replace it.
-    fn drop_slot(&mut self, turn: &mut Turn<'_>, row: &Row, slot: Slot) -> Watermark {
-        self.delete_request_ids(turn, row);
+    fn drop_slot(&mut self, step: &mut Step<'_>, row: &Row, slot: Slot) -> Watermark {
+        self.delete_request_ids(step, row);
         for part in [layout::PROMISED, layout::ACCEPTED] {
             let key = layout::slot(row, part);
-            if turn.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
-                turn.delete(Family::Slot, key);
+            if step.get(Family::Slot, &key).is_ok_and(|it| it.is_some()) {
+                step.delete(Family::Slot, key);
             }
         }
         self.strong.note_chosen(row, slot.accepted);
@@ -794,7 +794,7 @@ impl Replica {
     }
 
     /// Replaces the slots of these rows with a watermark, and marks the rows as retired, so that any incoming write wins over them.
-    fn retire(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+    fn retire(&mut self, step: &mut Step<'_>, request: &Collect) {
         let Some(mut watermarks) = self.shards.get(&request.shard).map(|held| held.watermarks)
         else {
             return;
@@ -803,10 +803,10 @@ impl Replica {
         let watermark = &mut watermarks.slots;
         watermark.ballot = watermark.ballot.max(request.promised);
         for Tombstone { row, state, .. } in &request.rows {
-            let (Ok(slot), Ok(record)) = (self.load_slot(turn, row), self.record(turn, row)) else {
+            let (Ok(slot), Ok(record)) = (self.load_slot(step, row), self.record(step, row)) else {
                 continue;
             };
-            watermarks.slots.raise(&self.drop_slot(turn, row, slot));
+            watermarks.slots.raise(&self.drop_slot(step, row, slot));
             let Some(mut record) = record else {
                 continue;
             };
@@ -816,29 +816,29 @@ impl Replica {
             if !record.retired && *state != NO_STATE {
                 record.retired = true;
                 let indexed = self.indexes.value_of(row, Some(&record));
-                self.store_row(turn, row, indexed, Some(&record));
+                self.store_row(step, row, indexed, Some(&record));
             }
         }
         if self.rules.broken(Mutant::NoFloor) {
             watermarks.slots = Watermark::default();
         }
-        self.keep_watermarks(turn, request.shard, watermarks);
+        self.keep_watermarks(step, request.shard, watermarks);
     }
 
     /// Removes retired rows. Also truncates the log entries that all replicas had applied, so that they cannot be replayed without the
     /// deletion.
-    fn forget(&mut self, turn: &mut Turn<'_>, request: &Collect) {
+    fn forget(&mut self, step: &mut Step<'_>, request: &Collect) {
         let any = self.rules.broken(Mutant::ForgottenWhenAgreed);
         for Tombstone { row, state, .. } in &request.rows {
-            let Ok(Some(record)) = self.record(turn, row) else {
+            let Ok(Some(record)) = self.record(step, row) else {
                 continue;
             };
             let is_used = self.strong.rows().any(|it| it == row);
             if (record.retired || any) && record.state.digest() == *state && !is_used {
                 let is_indexed = !self.rules.broken(Mutant::CollectedRowKeepsEntry);
                 let indexed = self.indexes.value_of(row, is_indexed.then_some(&record));
-                self.store_row(turn, row, indexed, None);
-                turn.note(Note::DeletionForgotten);
+                self.store_row(step, row, indexed, None);
+                step.note(Note::DeletionForgotten);
             }
         }
         let Some(held) = self.shards.get(&request.shard) else {
@@ -852,9 +852,9 @@ impl Replica {
             (upto > log.dropped).then_some((*origin, upto))
         });
         for (origin, upto) in dropped.collect::<Vec<_>>() {
-            self.drop_entries(turn, request.shard, origin, upto);
+            self.drop_entries(step, request.shard, origin, upto);
         }
-        self.keep_watermarks(turn, request.shard, watermarks);
+        self.keep_watermarks(step, request.shard, watermarks);
     }
 
     /// The time up to which this replica has retired the deleted rows of a shard.

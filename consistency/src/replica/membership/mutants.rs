@@ -13,7 +13,7 @@ use crate::roster::Ends;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Returns the replicas of this node's shards, and their roles, as the active mutant computes them. The mutant may change which
@@ -49,12 +49,12 @@ impl Replica {
     /// correct code needs even a vote whose value the local row already has, because only votes contain request IDs.
     pub(super) fn mutant_skips_vote(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         vote: &Voted,
         accepted: Ballot,
     ) -> bool {
         let is_in_row = || {
-            let record = self.record(turn, &vote.row).ok().flatten();
+            let record = self.record(step, &vote.row).ok().flatten();
             record.is_some_and(|it| it.chosen >= vote.ballot)
         };
         let is_stateless =

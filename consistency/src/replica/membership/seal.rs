@@ -91,7 +91,7 @@ use crate::quorum::Committers;
 use crate::replica::membership::Membership;
 use crate::replica::peer::Peer;
 use crate::replica::seals::{Seal, sealer};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Standing, Timer};
 use crate::version::Ballot;
 
@@ -170,8 +170,8 @@ impl Replica {
 /// Deciding when a seal is due.
 impl Replica {
     /// Starts the periodic checks of this region's logs, if the region has several replicas of any shard.
-    pub(crate) fn start_seal_checks(&mut self, turn: &Turn<'_>) {
-        let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
+    pub(crate) fn start_seal_checks(&mut self, step: &Step<'_>) {
+        let (now, sealer) = (step.now.monotonic, &self.membership.sealer);
         if sealer.checked_at.is_none()
             && self
                 .tally
@@ -187,26 +187,26 @@ impl Replica {
     }
 
     /// Runs the periodic check, and starts the seals that are due.
-    pub(crate) fn on_seal_timer(&mut self, turn: &mut Turn<'_>) {
-        let (now, step) = (turn.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
+    pub(crate) fn on_seal_timer(&mut self, step: &mut Step<'_>) {
+        let (now, interval) = (step.now.monotonic, Duration::from_millis(SEAL_LOOK_MS));
         let sealer = &mut self.membership.sealer;
         if sealer
             .checked_at
             .replace(now)
-            .is_some_and(|it| now > it + step * 4)
+            .is_some_and(|it| now > it + interval * 4)
         {
             // This node was paused itself, so the silence of its peers proves nothing.
             sealer.awake_since = now;
         }
-        self.set_timer(now + step, Timer::Seals);
-        self.push_again(turn);
+        self.set_timer(now + interval, Timer::Seals);
+        self.push_again(step);
         match self.is_lost() {
-            true => self.abandon_rest(turn),
-            false => self.propose_rosters(turn),
+            true => self.abandon_rest(step),
+            false => self.propose_rosters(step),
         }
         let near = self.peers.keys().copied().filter(|it| self.is_near(*it));
         for writer in near.chain([self.me.node]).collect::<Vec<_>>() {
-            self.seal_writer_if_due(turn, writer);
+            self.seal_writer_if_due(step, writer);
         }
     }
 
@@ -251,8 +251,8 @@ impl Replica {
         }
     }
 
-    fn seal_writer_if_due(&mut self, turn: &mut Turn<'_>, writer: NodeId) {
-        let (now, sealer) = (turn.now.monotonic, &self.membership.sealer);
+    fn seal_writer_if_due(&mut self, step: &mut Step<'_>, writer: NodeId) {
+        let (now, sealer) = (step.now.monotonic, &self.membership.sealer);
         let (is_own, is_gone) = (writer == self.me.node, self.is_gone(now, writer));
         // After a restart, do not seal while this node is still waiting for peers to confirm that its store has lost no data. A new term
         // would then put this node's uncommitted entries into a new log.
@@ -287,10 +287,10 @@ impl Replica {
         self.membership.pause_seals(writer, now);
         match is_own || is_gone {
             true if due.is_empty() => {}
-            true => self.propose_seal(turn, writer, &due),
+            true => self.propose_seal(step, writer, &due),
             // The writer is reachable again, and may not know that it was sealed. Send it a rejection with the promised ballots, so that it
             // starts a new term.
-            false => self.refuse_seal(turn, writer, writer, Ballot::ZERO, &due),
+            false => self.refuse_seal(step, writer, writer, Ballot::ZERO, &due),
         }
     }
 
@@ -312,21 +312,21 @@ impl Replica {
     }
 
     /// Handles a seal message from a replica in this region, which may be this node.
-    pub(crate) fn on_seal(&mut self, turn: &mut Turn<'_>, from: NodeId, mut word: Sealing) {
+    pub(crate) fn on_seal(&mut self, step: &mut Step<'_>, from: NodeId, mut word: Sealing) {
         let writer = word.writer;
         word.tails
             .retain(|it| self.is_near(from) && self.takes_part(it.shard, writer));
         let is_own_attempt = word.ballot.origin == sealer(self.me.node);
         match word.step {
             SealStep::Prepare | SealStep::Accept | SealStep::Chosen if writer == self.me.node => {}
-            SealStep::Prepare => self.on_seal_prepare(turn, from, &word),
-            SealStep::Accept => self.on_seal_accept(turn, from, word),
-            SealStep::Chosen => self.on_seal_chosen(turn, &word),
-            SealStep::Lacks if !is_own_attempt => self.promise_with_entries(turn, from, &word),
-            SealStep::Lacks => self.resend_accept_with_entries(turn, from, &word),
-            SealStep::Promised => self.on_seal_promised(turn, from, word),
-            SealStep::Accepted => self.on_seal_accepted(turn, from, &word),
-            SealStep::Refused => self.on_seal_refused(turn, from, &word),
+            SealStep::Prepare => self.on_seal_prepare(step, from, &word),
+            SealStep::Accept => self.on_seal_accept(step, from, word),
+            SealStep::Chosen => self.on_seal_chosen(step, &word),
+            SealStep::Lacks if !is_own_attempt => self.promise_with_entries(step, from, &word),
+            SealStep::Lacks => self.resend_accept_with_entries(step, from, &word),
+            SealStep::Promised => self.on_seal_promised(step, from, word),
+            SealStep::Accepted => self.on_seal_accepted(step, from, &word),
+            SealStep::Refused => self.on_seal_refused(step, from, &word),
         }
     }
 }
@@ -361,7 +361,7 @@ impl Replica {
 
     /// Adapts to changed replicas or roles of these shards. Deletes the seal of a node that has stopped being a writer, so that it starts
     /// from scratch if it returns.
-    pub(crate) fn follow_writers(&mut self, turn: &mut Turn<'_>, changed: &[ShardId]) {
+    pub(crate) fn follow_writers(&mut self, step: &mut Step<'_>, changed: &[ShardId]) {
         for shard in changed {
             let Some(held) = self.shards.get_mut(shard) else {
                 continue;
@@ -374,19 +374,19 @@ impl Replica {
             let former: Vec<NodeId> = former.copied().collect();
             held.seals.0.retain(|node, _| !former.contains(node));
             if !former.is_empty() {
-                turn.store(Family::Meta, layout::seals(*shard), &held.seals);
+                step.store(Family::Meta, layout::seals(*shard), &held.seals);
             }
             if former.contains(&self.me.node) {
                 // This node is no longer a writer because a move was rolled back. Discard the uncommitted entries that it logged as a new
                 // replica. No client waits for them.
-                self.take_all_rest(turn, *shard);
+                self.take_all_rest(step, *shard);
             }
             for writer in former {
-                self.cut_logs(turn, writer, &Tail::of(*shard));
+                self.cut_logs(step, writer, &Tail::of(*shard));
             }
         }
         self.membership.reset_sealer();
-        self.start_seal_checks(turn);
+        self.start_seal_checks(step);
     }
 }
 
@@ -394,21 +394,21 @@ impl Replica {
 impl Replica {
     /// Discards this store's promises and acceptances for seals, and promises a new ballot that is above all earlier ones. Returns that
     /// ballot. Until the store accepts a later ballot it is *blank*: its reports about a writer's logs prove nothing.
-    pub(super) fn forget_seals(&mut self, turn: &mut Turn<'_>) -> Ballot {
+    pub(super) fn forget_seals(&mut self, step: &mut Step<'_>) -> Ballot {
         self.membership.reset_sealer();
         // Skip this for a store that replaced an intact store after an operator evicted the region. All replicas of an evicted region get
         // new stores, so their promises to each other are irrelevant.
         if self.membership.evicted.remembers || self.rules.broken(Mutant::ForgetsPromises) {
             return Ballot::ZERO;
         }
-        self.abandon_rest(turn);
-        let promised = self.fresh_seal(turn);
+        self.abandon_rest(step);
+        let promised = self.fresh_seal(step);
         for (shard, writer) in self.logs_with_seals() {
             if !self.keeps_roster(shard) {
-                self.cut_logs(turn, writer, &Tail::of(shard));
+                self.cut_logs(step, writer, &Tail::of(shard));
             }
             self.keep_seal(
-                turn,
+                step,
                 shard,
                 writer,
                 Seal {
@@ -447,9 +447,9 @@ impl Replica {
         })
     }
 
-    fn fresh_seal(&mut self, turn: &Turn<'_>) -> Ballot {
+    fn fresh_seal(&mut self, step: &Step<'_>) -> Ballot {
         Ballot {
-            n: self.clock.tick(turn.now).0,
+            n: self.clock.tick(step.now).0,
             origin: sealer(self.me.node),
         }
     }

@@ -47,7 +47,7 @@ use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::peer::PullPurpose;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::Message;
 use crate::version::{Origin, Seq};
 
@@ -166,20 +166,20 @@ impl Membership {
 /// Sending requests.
 impl Replica {
     /// Advances the open requests and starts new ones, up to the concurrency limit.
-    pub(crate) fn advance_transfers(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn advance_transfers(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let in_flight = self.membership.fetches().in_flight.iter();
         let in_flight: Vec<_> = in_flight
             .map(|(shard, it)| (*shard, now >= it.again_at || self.seems_dropped(now, it)))
             .collect();
         for (shard, is_overdue) in in_flight {
             if is_overdue && !self.has_reached_holder(shard) {
-                self.repeat_fetch(turn, shard);
+                self.repeat_fetch(step, shard);
             } else {
-                self.catch_up_with_holder(turn, shard);
+                self.catch_up_with_holder(step, shard);
             }
         }
-        self.begin_transfers(turn);
+        self.begin_transfers(step);
     }
 
     /// Whether a request has had no response, although the holder has echoed a later heartbeat or has reconnected. On a link that is only
@@ -194,31 +194,31 @@ impl Replica {
 
     /// Repeats an overdue request. The holder may be down, or it may have listed uncommitted entries that were removed since and will never
     /// arrive. A late response to the same request still counts.
-    fn repeat_fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn repeat_fetch(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let is_first_copy = self.is_copying(shard) || self.is_hidden(shard);
         let Some(mut pending) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
         };
-        let next = self.next_holder(turn.now.monotonic, shard, &pending.left);
+        let next = self.next_holder(step.now.monotonic, shard, &pending.left);
         if pending.holds.is_some() && is_first_copy {
             (pending.held_before, pending.round) = (pending.holds.take(), self.fresh_round());
         } else if pending.holds.is_some() || next != Some(pending.peer) {
             return self.membership.fetches_mut().wait(shard, pending.left);
         }
-        self.fetch(turn, shard, pending);
+        self.fetch(step, shard, pending);
     }
 
-    fn begin_transfers(&mut self, turn: &mut Turn<'_>) {
+    fn begin_transfers(&mut self, step: &mut Step<'_>) {
         let fetches = self.membership.fetches();
         let answers = |(shard, left): &(&ShardId, &RemainingSources)| {
-            self.next_holder(turn.now.monotonic, **shard, left)
+            self.next_holder(step.now.monotonic, **shard, left)
                 .is_some()
         };
         let waiting = fetches.waiting.iter().filter(answers).map(|it| *it.0);
         let most = self.batches.transferred_shards;
         let due = self.select_transfers(most, fetches.in_flight.keys(), waiting);
         for shard in due {
-            self.fetch_from_next_holder(turn, shard);
+            self.fetch_from_next_holder(step, shard);
         }
     }
 
@@ -246,13 +246,13 @@ impl Replica {
         candidates.filter_map(rank).min().map(|(.., node)| node)
     }
 
-    fn fetch_from_next_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn fetch_from_next_holder(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let left = self.membership.fetches().waiting.get(&shard);
-        let peer = left.and_then(|it| self.next_holder(turn.now.monotonic, shard, it));
+        let peer = left.and_then(|it| self.next_holder(step.now.monotonic, shard, it));
         if let Some(peer) = peer
             && let Some(left) = self.membership.fetches_mut().waiting.remove(&shard)
         {
-            self.fetch_page(turn, shard, left, peer, Votes::Ballots);
+            self.fetch_page(step, shard, left, peer, Votes::Ballots);
         }
     }
 
@@ -276,7 +276,7 @@ impl Replica {
 
     fn fetch_page(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         left: RemainingSources,
         peer: NodeId,
@@ -296,14 +296,14 @@ impl Replica {
             held_before: None,
             statements: Vec::new(),
         };
-        self.fetch(turn, shard, pending);
+        self.fetch(step, shard, pending);
     }
 
-    fn fetch(&mut self, turn: &mut Turn<'_>, shard: ShardId, mut pending: PendingFetch) {
+    fn fetch(&mut self, step: &mut Step<'_>, shard: ShardId, mut pending: PendingFetch) {
         let fetch = Fetch {
             shard,
             round: pending.round,
-            need: self.need_after_loss(turn, shard).unwrap_or(Need::Stage),
+            need: self.need_after_loss(step, shard).unwrap_or(Need::Stage),
             votes: pending.votes,
             after: pending.left.get(&pending.peer).cloned().unwrap_or_default(),
         };
@@ -311,7 +311,7 @@ impl Replica {
             Need::Votes(_) => LOST_VOTES_AGAIN_MS,
             Need::Stage | Need::Rows => TRANSFER_AGAIN_MS,
         };
-        pending.sent_at = turn.now.monotonic;
+        pending.sent_at = step.now.monotonic;
         pending.again_at = pending.sent_at + Duration::from_millis(patience);
         let to = pending.peer;
         debug_assert!(
@@ -323,8 +323,8 @@ impl Replica {
             .in_flight
             .insert(shard, pending);
         match self.may_configure() {
-            true => self.send(turn, to, Message::Transfer(Transfer::Fetch(fetch))),
-            false => self.fetch_in_format_1(turn, to, fetch),
+            true => self.send(step, to, Message::Transfer(Transfer::Fetch(fetch))),
+            false => self.fetch_in_format_1(step, to, fetch),
         }
     }
 }
@@ -332,12 +332,12 @@ impl Replica {
 /// Handling responses.
 impl Replica {
     /// Handles a transfer request or response from another holder of a shard.
-    pub(crate) fn on_transfer(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Transfer) {
+    pub(crate) fn on_transfer(&mut self, step: &mut Step<'_>, from: NodeId, word: Transfer) {
         match word {
-            Transfer::Page(page) => self.on_page(turn, from, page),
+            Transfer::Page(page) => self.on_page(step, from, page),
             Transfer::Fetch(fetch) => {
-                if let Some(page) = self.answer_fetch(turn, from, &fetch) {
-                    self.send(turn, from, Message::Transfer(Transfer::Page(page)));
+                if let Some(page) = self.answer_fetch(step, from, &fetch) {
+                    self.send(step, from, Message::Transfer(Transfer::Page(page)));
                 }
             }
         }
@@ -345,12 +345,12 @@ impl Replica {
 
     /// Handles a holder's page. The first request to a holder asks only for the ballots of the votes. If this node lacks the value for one
     /// of those ballots, it requests the page again with the values.
-    pub(super) fn on_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
+    pub(super) fn on_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
         let open = self.membership.fetches().open_request(shard, from);
         if open.is_none_or(|(round, _)| round != page.round)
             || !(self.votes() || self.membership.loss.is_some())
-            || !self.is_of_epoch_wanted(turn, &page)
+            || !self.is_of_epoch_wanted(step, &page)
         {
             return;
         }
@@ -360,12 +360,12 @@ impl Replica {
         } else {
             &[]
         };
-        let taken = match self.adopt_votes(turn, votes) {
+        let taken = match self.adopt_votes(step, votes) {
             Ok(taken) => taken,
-            Err(damage) => return drop(self.handle_damage(turn, damage)),
+            Err(damage) => return drop(self.handle_damage(step, damage)),
         };
         if taken.is_some() && page.next.is_none() {
-            return self.on_last_page(turn, from, page);
+            return self.on_last_page(step, from, page);
         }
         let Some(mut pending) = self.membership.fetches_mut().in_flight.remove(&shard) else {
             return;
@@ -378,10 +378,10 @@ impl Replica {
         if let Some(next) = page.next.filter(|_| taken.is_some()) {
             pending.left.insert(from, next);
         }
-        self.fetch_page(turn, shard, pending.left, from, votes);
+        self.fetch_page(step, shard, pending.left, from, votes);
     }
 
-    fn on_last_page(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Page) {
+    fn on_last_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
         let are_votes = match self.is_lost() {
             true => page.remains.is_some() && !self.rules.broken(Mutant::WatermarkNotRecovered),
@@ -389,23 +389,23 @@ impl Replica {
         };
         if are_votes && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks) {
             watermarks.slots.raise(&page.watermark);
-            self.keep_watermarks(turn, shard, watermarks);
+            self.keep_watermarks(step, shard, watermarks);
         }
-        self.record_absent_nodes(turn, &page.seen);
+        self.record_absent_nodes(step, &page.seen);
         let is_whole = page
             .remains
-            .is_none_or(|it| self.adopt_remains(turn, shard, *it));
+            .is_none_or(|it| self.adopt_remains(step, shard, *it));
         let Some(pending) = self.membership.fetches_mut().in_flight.get_mut(&shard) else {
             return;
         };
         if !is_whole {
-            pending.again_at = turn.now.monotonic + Duration::from_millis(OWN_LOGS_AGAIN_MS);
-            return self.pull(turn, from, shard, PullPurpose::Repair);
+            pending.again_at = step.now.monotonic + Duration::from_millis(OWN_LOGS_AGAIN_MS);
+            return self.pull(step, from, shard, PullPurpose::Repair);
         }
         let holds = least_of((page.logs, page.retired), pending.held_before.as_ref());
         (pending.holds, pending.statements) = (Some(holds), page.statements);
-        if self.catch_up_with_holder(turn, shard) {
-            self.begin_transfers(turn);
+        if self.catch_up_with_holder(step, shard) {
+            self.begin_transfers(step);
         }
     }
 
@@ -423,13 +423,13 @@ impl Replica {
     }
 
     /// Pulls the entries that the holder listed. If they are all applied already, continues with the next holder and returns `true`.
-    fn catch_up_with_holder(&mut self, turn: &mut Turn<'_>, shard: ShardId) -> bool {
+    fn catch_up_with_holder(&mut self, step: &mut Step<'_>, shard: ShardId) -> bool {
         let pending = self.membership.fetches().in_flight.get(&shard);
         let Some(from) = pending.filter(|it| it.holds.is_some()).map(|it| it.peer) else {
             return false;
         };
         if !self.has_reached_holder(shard) {
-            self.pull_in_turn(turn, from, shard);
+            self.pull_in_turn(step, from, shard);
             return false;
         }
         let fetches = self.membership.fetches_mut();
@@ -437,19 +437,19 @@ impl Replica {
             pending.left.remove(&from);
             fetches.wait(shard, pending.left);
             match self.is_lost() {
-                true => self.unhide_if_fetched(turn, shard),
-                false => self.finish_stage_copy(turn, shard, from, &pending.statements),
+                true => self.unhide_if_fetched(step, shard),
+                false => self.finish_stage_copy(step, shard, from, &pending.statements),
             }
         }
-        self.fetch_from_next_holder(turn, shard);
+        self.fetch_from_next_holder(step, shard);
         true
     }
 
     /// Pulls a shard from a peer as soon as the limit on concurrent pulls allows.
-    pub(super) fn pull_in_turn(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
+    pub(super) fn pull_in_turn(&mut self, step: &mut Step<'_>, from: NodeId, shard: ShardId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.lags_in(shard, 1, self.batches.caps.lagging_shards);
-            self.catch_up(turn, from, None);
+            self.catch_up(step, from, None);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::unstable::{Capability, Reason, Refusal, Request};
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 
 const NO_MAJORITY: &str = "the node that holds the key cannot reach a majority of the key's replicas in its region, and the write \
@@ -49,7 +49,7 @@ impl Replica {
     /// Continues a job that a peer has rejected, if the peer is cut off and another replica may do better. Returns whether it continues.
     pub(super) fn forward_past_cut_off(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         from: NodeId,
         refusal: &Refusal,
@@ -67,31 +67,31 @@ impl Replica {
         job.cut_off_replicas.push(from);
         if !is_weak_write(&job.request) {
             let region = self.topology.region_of(from);
-            return region.is_some_and(|it| self.forward_within(turn, id, it));
+            return region.is_some_and(|it| self.forward_within(step, id, it));
         }
         job.stage = JobStage::Clean;
         self.sessions.forget(job.request.command.shard(), id);
-        turn.emit(InternalEvent::Ready(id));
+        step.emit(InternalEvent::Ready(id));
         true
     }
 
     /// Forwards a read whose staleness bound this replica cannot meet to a neighbor. If there is none, the read fails with `refusal`.
-    pub(super) fn forward_stale_read(&mut self, turn: &mut Turn<'_>, id: JobId, refusal: Refusal) {
+    pub(super) fn forward_stale_read(&mut self, step: &mut Step<'_>, id: JobId, refusal: Refusal) {
         let may_help = refusal.reason == Reason::TooStale;
-        if !may_help || !self.forward_within(turn, id, self.me.region) {
-            self.finish(turn, id, Err(refusal));
+        if !may_help || !self.forward_within(step, id, self.me.region) {
+            self.finish(step, id, Err(refusal));
         }
     }
 
     /// Forwards a job to the nearest replica in a region that has not rejected it. Returns whether there is one.
-    fn forward_within(&mut self, turn: &mut Turn<'_>, id: JobId, region: RegionId) -> bool {
+    fn forward_within(&mut self, step: &mut Step<'_>, id: JobId, region: RegionId) -> bool {
         let job = self.jobs.get(&id);
         let Some(job) =
             job.filter(|it| it.may_forward && self.peers_understand(&it.request.command))
         else {
             return false;
         };
-        let (now, shard) = (turn.now.monotonic, job.request.command.shard());
+        let (now, shard) = (step.now.monotonic, job.request.command.shard());
         let nearest = self
             .untried_replicas(job)
             .into_iter()
@@ -102,18 +102,18 @@ impl Replica {
             return false;
         };
         self.sessions.forget(shard, id);
-        self.forward(turn, id, node);
+        self.forward(step, id, node);
         true
     }
 
     /// Holds a write until a replica that has not rejected it is reachable. Fails it if every replica has rejected it.
-    pub(super) fn wait_for_other_replica(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(super) fn wait_for_other_replica(&mut self, step: &mut Step<'_>, id: JobId) {
         let job = self.jobs.get(&id);
         if job.is_none_or(|it| self.untried_replicas(it).is_empty()) {
-            return self.refuse(turn, id, Reason::QuorumUnreachable, NO_MAJORITY);
+            return self.refuse(step, id, Reason::QuorumUnreachable, NO_MAJORITY);
         }
         // The time is rounded, so that all held writes share one timer.
-        let intervals = turn.now.monotonic.as_millis() as u64 / HEARTBEAT_IDLE_MS;
+        let intervals = step.now.monotonic.as_millis() as u64 / HEARTBEAT_IDLE_MS;
         let next = Duration::from_millis((intervals + 1) * HEARTBEAT_IDLE_MS);
         self.membership.hold_back(id);
         self.set_timer(next, Timer::Answered);

@@ -16,7 +16,7 @@ use crate::unstable::{Command, Reason, Refusal, Reply};
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 const HOLDER_IS_FULL: &str = "the disk of the node that holds the key is full, and the write was not applied; try another region, or \
     free space by deleting rows or purging a keyspace";
@@ -77,13 +77,13 @@ impl Replica {
     /// Forwards a write to a replica that may have space for it. If there is none, the write fails with `refusal`.
     pub(crate) fn forward_past_full_disk(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         refusal: Refusal,
     ) {
-        match self.replica_with_space(turn.now.monotonic, id) {
-            Some(node) => self.forward(turn, id, node),
-            None => self.finish(turn, id, Err(refusal)),
+        match self.replica_with_space(step.now.monotonic, id) {
+            Some(node) => self.forward(step, id, node),
+            None => self.finish(step, id, Err(refusal)),
         }
     }
 
@@ -113,19 +113,19 @@ impl Replica {
     /// Continues a write that a full peer has rejected: here if this node can commit it, and otherwise at another replica.
     pub(super) fn resume_after_full_disk(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         refusal: Refusal,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         if self
             .jobs
             .get(&id)
             .is_some_and(|job| self.can_commit_here(now, job))
         {
-            turn.emit(InternalEvent::Ready(id));
+            step.emit(InternalEvent::Ready(id));
         } else {
-            self.forward_past_full_disk(turn, id, refusal);
+            self.forward_past_full_disk(step, id, refusal);
         }
     }
 

@@ -28,7 +28,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::unstable::Message;
 
 use crate::replica::peer::{Peer, PeerClosedTimestamp};
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::tally::{StatedLogs, since};
 use crate::replica::{Replica, Timer};
 
@@ -77,8 +77,8 @@ impl Replica {
     }
 
     /// Stores the current closed timestamps if the interval has passed.
-    pub(crate) fn store_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn store_closed_timestamps(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         if now < self.sessions.closed_timestamps.due {
             return;
         }
@@ -88,10 +88,10 @@ impl Replica {
         // peer that writes only to shards that this node does not hold, nothing else stores that counter, and this node may be the only one
         // that can detect the peer's data loss (`membership/rejoin/start.rs`).
         if !self.rules.broken(Mutant::WitnessForgets) {
-            self.store_all_seen(turn);
+            self.store_all_seen(step);
         }
-        self.store_vouched(turn);
-        self.store_mixing_progress(turn);
+        self.store_vouched(step);
+        self.store_mixing_progress(step);
         let known = |(node, peer): (&NodeId, &Peer)| {
             let before = self.sessions.closed_timestamps.known.get(node).copied();
             let hlc = before.unwrap_or(Hlc::ZERO).max(peer.known_everywhere());
@@ -100,7 +100,7 @@ impl Replica {
         let known: BTreeMap<NodeId, Hlc> = self.peers.iter().filter_map(known).collect();
         if known != self.sessions.closed_timestamps.known {
             self.sessions.closed_timestamps.known = known;
-            turn.store(
+            step.store(
                 Family::Meta,
                 layout::SAFE.into(),
                 &self.sessions.closed_timestamps,
@@ -109,29 +109,29 @@ impl Replica {
     }
 
     /// Sets and stores a peer's closed timestamp for all shards, even if that lowers it.
-    pub(crate) fn set_closed_timestamp(&mut self, turn: &mut Turn<'_>, node: NodeId, hlc: Hlc) {
+    pub(crate) fn set_closed_timestamp(&mut self, step: &mut Step<'_>, node: NodeId, hlc: Hlc) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.pin_closed_timestamp(hlc);
             let stored = &mut self.sessions.closed_timestamps;
             if stored.known.insert(node, hlc).unwrap_or_default() != hlc {
-                turn.store(Family::Meta, layout::SAFE.into(), stored);
+                step.store(Family::Meta, layout::SAFE.into(), stored);
             }
         }
     }
 
     /// Sets the timer for the next heartbeat that is due.
-    pub(crate) fn schedule_heartbeats(&mut self, turn: &Turn<'_>) {
-        let idle = turn.now.monotonic + Duration::from_millis(HEARTBEAT_IDLE_MS);
+    pub(crate) fn schedule_heartbeats(&mut self, step: &Step<'_>) {
+        let idle = step.now.monotonic + Duration::from_millis(HEARTBEAT_IDLE_MS);
         let up = self.peers.values().filter(|p| p.up);
         let next = up.map(|p| p.heartbeat_at).min().unwrap_or(idle);
         self.timers
             .remove(&(self.sessions.heartbeat_due, Timer::Heartbeat));
-        self.sessions.heartbeat_due = next.max(turn.now.monotonic);
+        self.sessions.heartbeat_due = next.max(step.now.monotonic);
         self.set_timer(self.sessions.heartbeat_due, Timer::Heartbeat);
     }
 
-    pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn<'_>, to: NodeId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn send_heartbeat(&mut self, step: &mut Step<'_>, to: NodeId) {
+        let now = step.now.monotonic;
         let urgent = self.has_waiting_requests()
             || self.listens_to(to)
             || now < self.sessions.awaits_all_until;
@@ -154,7 +154,7 @@ impl Replica {
         let second = Duration::from_millis(HEARTBEAT_IDLE_MS - HEARTBEAT_BUSY_MS);
         let digest_due = peer.digest_sent_at.is_none_or(|at| now >= at + second);
         let digest = match digest_due {
-            true => Some(self.vectors_digest(turn, to)),
+            true => Some(self.vectors_digest(step, to)),
             false => None,
         };
         let (since, (assigned, continues_at)) = self.statement_to(to);
@@ -193,7 +193,7 @@ impl Replica {
                 peer.digest_sent_at = Some(now);
             }
         }
-        self.send(turn, to, Message::Heartbeat(heartbeat));
+        self.send(step, to, Message::Heartbeat(heartbeat));
     }
 
     /// Returns the number of the heartbeat since which changes are listed, and the changed log positions. If the list
@@ -219,8 +219,8 @@ impl Replica {
 
     /// Acknowledges the heartbeat of a node whose store is outdated because its region was *evicted*: the other regions have collected
     /// tombstones without it. That node restarts with an empty store once it learns that other nodes are voting.
-    pub(crate) fn answer_outdated(&mut self, turn: &Turn<'_>, from: NodeId, heartbeat: &Heartbeat) {
-        let now = turn.now.monotonic;
+    pub(crate) fn answer_outdated(&mut self, step: &Step<'_>, from: NodeId, heartbeat: &Heartbeat) {
+        let now = step.now.monotonic;
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
@@ -238,7 +238,7 @@ impl Replica {
     /// Records which of the entries that a heartbeat lists are missing here, and advances the sender's closed timestamp.
     pub(crate) fn apply_heartbeat(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
         hlc: Hlc,
@@ -250,7 +250,7 @@ impl Replica {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
-        peer.record_heartbeat(heartbeat.ping, !heartbeat.more, turn.now.monotonic);
+        peer.record_heartbeat(heartbeat.ping, !heartbeat.more, step.now.monotonic);
         let is_confirmed = peer.has_confirmed_logs();
         // After a reconnect, an old heartbeat may arrive after newer ones. Its log positions are valid only up to its own timestamp,
         // so lower the peer's closed timestamp to that time.
@@ -310,15 +310,15 @@ impl Replica {
 
     pub(crate) fn after_heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         if let Some(digest) = heartbeat.digest {
-            match digest == self.vectors_digest(turn, from) {
-                true => self.learn_agreed(turn, from),
-                false => self.begin_exchange(turn, from),
+            match digest == self.vectors_digest(step, from) {
+                true => self.learn_agreed(step, from),
+                false => self.begin_exchange(step, from),
             }
         }
         if heartbeat.urgent
@@ -326,11 +326,11 @@ impl Replica {
         {
             peer.busy_until = now + Duration::from_millis(HEARTBEAT_BUSY_FOR_MS);
             if !peer.just_sent(now) {
-                self.send_heartbeat(turn, from);
+                self.send_heartbeat(step, from);
             }
-            self.schedule_heartbeats(turn);
+            self.schedule_heartbeats(step);
         }
-        self.wake_all_sessions(turn);
+        self.wake_all_sessions(step);
     }
 }
 

@@ -21,7 +21,7 @@ use crate::unstable::{Envelope, Message, Reason, Refusal, Reply, Request};
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::pending::{Job, JobId};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 const SHUTTING_DOWN: &str =
     "the node that holds the key is shutting down and did not apply the request; try another node";
@@ -106,7 +106,7 @@ impl Replica {
     }
 
     /// Handles a forwarded request or its reply from a peer that a rollback has removed. Returns false for any other message.
-    pub(crate) fn on_rolled_back_peer(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+    pub(crate) fn on_rolled_back_peer(&mut self, step: &mut Step<'_>, envelope: &Envelope) -> bool {
         let from = envelope.from;
         if !self.sessions.rolled_back_peers.contains_key(&from) {
             return false;
@@ -130,10 +130,10 @@ impl Replica {
                     && peer.first_forward(*id, self.batches.caps.served_forwards)
                 {
                     let result = Err(Refusal::not_applied(Reason::NotHere, ROLLED_BACK));
-                    self.send(turn, from, Message::Forwarded { id: *id, result });
+                    self.send(step, from, Message::Forwarded { id: *id, result });
                 }
             }
-            Message::Forwarded { id, result } => self.on_forwarded(turn, from, *id, result.clone()),
+            Message::Forwarded { id, result } => self.on_forwarded(step, from, *id, result.clone()),
             _ => return false,
         }
         true

@@ -11,7 +11,7 @@ use crate::key::{KeyspaceId, NodeId};
 use crate::limits::STABLE_LATE_MS;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::{Capability, Message, Progress};
 
 impl Replica {
@@ -64,8 +64,8 @@ impl Replica {
     }
 
     /// Sends the progress by keyspace if the heartbeats understate it, and measures the lag of the stable timestamp.
-    pub(crate) fn report_progress(&mut self, turn: &mut Turn<'_>) {
-        self.measure_stable_lag(turn.now);
+    pub(crate) fn report_progress(&mut self, step: &mut Step<'_>) {
+        self.measure_stable_lag(step.now);
         let everywhere = self
             .applied_everywhere()
             .filter(|it| self.is_report_late(*it));
@@ -80,7 +80,7 @@ impl Replica {
         let reachable = self
             .peers
             .iter()
-            .filter(|it| it.1.reachable(turn.now.monotonic));
+            .filter(|it| it.1.reachable(step.now.monotonic));
         let reports = reachable.map(|(node, peer)| {
             let mut keyspaces: Vec<KeyspaceId> = peer.shared.iter().map(|it| it.keyspace).collect();
             keyspaces.dedup();
@@ -90,7 +90,7 @@ impl Replica {
         });
         let stage = self.moves().since;
         for (node, applied) in reports.filter(|it| !it.1.is_empty()).collect::<Vec<_>>() {
-            self.send(turn, node, Message::Progress(Progress { stage, applied }));
+            self.send(step, node, Message::Progress(Progress { stage, applied }));
         }
     }
 

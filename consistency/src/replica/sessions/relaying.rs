@@ -12,12 +12,12 @@ use crate::mutants::Mutant;
 use crate::quorum::is_majority;
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Pulls each shard in which another replica may know a newer closed timestamp of an unreachable writer.
-    pub(crate) fn pull_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn pull_closed_timestamps(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let peers = self.peers.iter();
         let silent = peers.filter(|(node, it)| !it.reachable(now) && !self.is_outdated(**node));
         let mut sources: BTreeMap<ShardId, NodeId> = BTreeMap::new();
@@ -52,7 +52,7 @@ impl Replica {
                     .map(|it| it.placement.writers().nodes());
                 writers.and_then(|it| it.map(|node| self.closed_timestamp(*shard, node)).min())
             });
-            self.catch_up(turn, source, shards.into_iter().map(|it| (it, 1)));
+            self.catch_up(step, source, shards.into_iter().map(|it| (it, 1)));
         }
     }
 

@@ -23,7 +23,7 @@ use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// A log, and the sequence number and timestamp of its last applied entry.
 type LogEnd = (ShardId, Origin, (Seq, Hlc));
@@ -376,24 +376,24 @@ impl Replica {
     }
 
     /// Records whether a change stream is being read on this node. Every call also advances the local resolved timestamp to now.
-    pub(crate) fn on_listening(&mut self, turn: &mut Turn<'_>, listens: bool) {
+    pub(crate) fn on_listening(&mut self, step: &mut Step<'_>, listens: bool) {
         self.sessions.listens = listens;
-        self.clock.read(turn.now);
+        self.clock.read(step.now);
         let peers = self.peers.iter();
         let awaited = peers.filter(|(node, peer)| peer.up && self.listens_to(**node));
         for node in awaited.map(|it| *it.0).collect::<Vec<_>>() {
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
-        self.schedule_heartbeats(turn);
+        self.schedule_heartbeats(step);
     }
 
     /// Requests heartbeats from all peers if a stream on this node may have to pause before a copy (`changes/copies.rs`).
-    pub(crate) fn hasten_streams(&mut self, turn: &Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn hasten_streams(&mut self, step: &Step<'_>) {
+        let now = step.now.monotonic;
         if self.sessions.listens && self.sessions.awaits_all_until <= now {
             self.sessions.awaits_all_until = now + Duration::from_millis(HEARTBEAT_BUSY_FOR_MS);
             self.peers.values_mut().for_each(|it| it.heartbeat_at = now);
-            self.schedule_heartbeats(turn);
+            self.schedule_heartbeats(step);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Derives *cluster time*, which orders writes and measures durations, and *calendar time*, which a majority of wall clocks shows.
 //!
 //! A hybrid clock never moves backward, and peers reject timestamps that are far ahead. A node must therefore never use a wrong time,
-//! not even for a single *step*, the handling of one event. These rules ensure that:
+//! not even for a single step. These rules ensure that:
 //!
 //! 1. **Cluster time is steady.** It runs on the monotonic clock, and approaches calendar time by running 1% faster or slower. Only while
 //!    it equals a right wall clock does it follow the small corrections of that clock.

@@ -16,7 +16,7 @@ use crate::unstable::{Capability, Command, Envelope, Event, Message, Request, Ti
 use super::time::{self, HeartbeatTime};
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::JobId;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 
 /// The stored lead of the wall clock is rewritten if it differs by more than this many milliseconds.
@@ -100,10 +100,10 @@ impl Replica {
     }
 
     /// Sends a heartbeat to every peer, so that the peers adopt a jump before they receive a timestamp from after it.
-    pub(crate) fn announce_time(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn announce_time(&mut self, step: &mut Step<'_>) {
         let connected = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in connected.map(|(node, _)| *node).collect::<Vec<NodeId>>() {
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
     }
 
@@ -148,28 +148,28 @@ impl Replica {
     }
 
     /// Stores a new upper bound of the hybrid clock if one is due, and the times with which the node resumes after a restart.
-    pub(crate) fn store_time(&mut self, turn: &mut Turn<'_>, may_issue: bool) {
+    pub(crate) fn store_time(&mut self, step: &mut Step<'_>, may_issue: bool) {
         let lead_ms = self.time.wall_lead_ms();
         if lead_ms.abs_diff(self.stored_time.wall_lead_ms) > WALL_LEAD_PRECISION_MS {
             self.stored_time.wall_lead_ms = lead_ms;
-            turn.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
+            step.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
         }
         let schedule_ms = self.time.schedule_ms();
         if schedule_ms != self.stored_time.schedule_ms && self.allows(Capability::StoredClockJump) {
             self.stored_time.schedule_ms = schedule_ms;
-            turn.store(Family::Meta, layout::JUMP.into(), &schedule_ms);
+            step.store(Family::Meta, layout::JUMP.into(), &schedule_ms);
         }
         let reserved = may_issue.then(|| self.clock.reserve()).flatten();
         // A node that has fallen back to the time of its peers must not offer them its old time after a restart.
-        let agreed = self.time.last_established(turn.now.monotonic);
+        let agreed = self.time.last_established(step.now.monotonic);
         if reserved.is_some() || agreed.plus_ms(CLOCK_AHEAD_MAX_MS) < self.stored_time.agreed {
             self.stored_time.agreed = agreed;
-            turn.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
+            step.put(Family::Meta, layout::AGREED.into(), agreed.to_record());
         }
         if let Some((bound, urgent)) = reserved {
-            turn.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
+            step.put(Family::Meta, layout::CLOCK.into(), bound.to_record());
             if urgent {
-                turn.make_replies_wait();
+                step.make_replies_wait();
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::peer::{Peer, PeerClosedTimestamp};
 use crate::replica::seals::sealer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 
 impl Replica {
@@ -127,7 +127,7 @@ impl Replica {
     }
 
     /// Stores the vouched timestamps, because an unreachable region could not send them again after a restart.
-    pub(super) fn store_vouched(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn store_vouched(&mut self, step: &mut Step<'_>) {
         let (before, of) = (&self.sessions.vouched, self.shards_held());
         let each = self.peers.keys().filter_map(|node| {
             let earlier = before
@@ -140,7 +140,7 @@ impl Replica {
         let writers: BTreeMap<NodeId, Hlc> = each.collect();
         if writers != before.writers || (of != before.of && !writers.is_empty()) {
             self.sessions.vouched = VouchedTimestamps { of, writers };
-            turn.store(Family::Meta, layout::VOUCHED.into(), &self.sessions.vouched);
+            step.store(Family::Meta, layout::VOUCHED.into(), &self.sessions.vouched);
         }
     }
 

@@ -35,7 +35,7 @@ use crate::replica::sessions::failover::needs_intact_region;
 use crate::replica::sessions::full_disk::holder_is_full;
 use crate::replica::sessions::losses::session_lost;
 use crate::replica::sessions::waiters::Awaited;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Standing, Timer};
 
 const FIRST_NODE_UNREACHABLE: &str = "the first attempt may have been applied by an unreachable node, which either accepted that \
@@ -235,14 +235,14 @@ impl Replica {
     }
 
     /// Forwards or fails the waiting reads whose staleness bound cannot be met here.
-    pub(crate) fn refuse_stale(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn refuse_stale(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let waiting = self.sessions.waiting.jobs();
         let refused =
             waiting.filter_map(|(shard, id)| Some((id, self.stays_stale(now, id, shard)?)));
         let refused: Vec<(JobId, Refusal)> = refused.collect();
         for (id, refusal) in refused {
-            self.forward_stale_read(turn, id, refusal);
+            self.forward_stale_read(step, id, refusal);
         }
     }
 
@@ -252,7 +252,7 @@ impl Replica {
     ///   this node does not know.
     /// - If the token's stage precedes the forced removal of a node, the job fails once with `SessionLost`, because the
     ///   session may have seen lost writes.
-    pub(crate) fn admits_stage(&mut self, turn: &mut Turn<'_>, id: JobId) -> bool {
+    pub(crate) fn admits_stage(&mut self, step: &mut Step<'_>, id: JobId) -> bool {
         let Some(job) = self
             .jobs
             .get(&id)
@@ -267,8 +267,8 @@ impl Replica {
         let saw = |(region, at): (&RegionId, &u64)| stage < *at && context.get(*region) > Hlc::ZERO;
         if moves.losses.iter().any(saw) && !self.rules.broken(Mutant::GivenUpUntold) {
             let refusal = session_lost(context.clone());
-            turn.note(Note::SessionLost);
-            self.finish(turn, id, Err(refusal));
+            step.note(Note::SessionLost);
+            self.finish(step, id, Err(refusal));
             return false;
         }
         if let Some(job) = self
@@ -297,10 +297,10 @@ impl Replica {
     }
 
     /// Makes a job wait for the writes that its session has seen, and requests them.
-    pub(crate) fn wait_for_session(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn wait_for_session(&mut self, step: &mut Step<'_>, id: JobId, shard: ShardId) {
+        let now = step.now.monotonic;
         if let Some(refusal) = self.stays_stale(now, id, shard) {
-            return self.forward_stale_read(turn, id, refusal);
+            return self.forward_stale_read(step, id, refusal);
         }
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
@@ -309,13 +309,13 @@ impl Replica {
         let (context, may_forward) = (job.request.context.clone(), job.may_forward);
         let held_to_token = job.request.level == Level::Session;
         let missing = self.missing(shard, &context);
-        turn.note(Note::SessionWaited);
+        step.note(Note::SessionWaited);
         self.sessions.waiting.insert(shard, id, Awaited::UNCHECKED);
-        self.request_missing_entries(turn, shard);
+        self.request_missing_entries(step, shard);
         if !may_forward || !held_to_token {
             return;
         }
-        let (wait, forward) = self.predict(turn, shard, &missing);
+        let (wait, forward) = self.predict(step, shard, &missing);
         let patience = match wait <= forward {
             true => Duration::from_millis(SESSION_WAIT_MIN_MS).max(wait * 2),
             false => Duration::ZERO,
@@ -324,21 +324,21 @@ impl Replica {
     }
 
     /// Requests entries and closed timestamps from every replica of a shard at which a session is waiting.
-    pub(crate) fn request_missing_entries(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn request_missing_entries(&mut self, step: &mut Step<'_>, shard: ShardId) {
+        let now = step.now.monotonic;
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
         let nodes: Vec<NodeId> = held.placement.writers().nodes().collect();
         for node in nodes {
             if self.peers.get(&node).is_some_and(|p| p.reachable(now)) {
-                self.pull(turn, node, shard, PullPurpose::Session);
+                self.pull(step, node, shard, PullPurpose::Session);
                 if !self.peers.get(&node).is_some_and(|p| p.just_sent(now)) {
-                    self.send_heartbeat(turn, node);
+                    self.send_heartbeat(step, node);
                 }
             }
         }
-        self.schedule_heartbeats(turn);
+        self.schedule_heartbeats(step);
     }
 
     fn forward_later(&mut self, id: JobId, at: Duration) {
@@ -355,14 +355,14 @@ impl Replica {
     /// Predicts how long the missing entries will take to arrive, and how long a forwarded request would take.
     fn predict(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         missing: &[(RegionId, Hlc)],
     ) -> (Duration, Duration) {
         let mut wait = Duration::ZERO;
         let mut forward = Duration::ZERO;
         for (region, hlc) in missing {
-            let Some(peer) = self.nearest_in(turn.now.monotonic, *region, shard, &[]) else {
+            let Some(peer) = self.nearest_in(step.now.monotonic, *region, shard, &[]) else {
                 return (Duration::ZERO, Duration::MAX);
             };
             let round_trip = self
@@ -370,7 +370,7 @@ impl Replica {
                 .get(&peer)
                 .map_or(Duration::MAX, |p| p.round_trip());
             // Entries arrive half a round trip after they were written, and heartbeats follow immediately.
-            let age = turn.now.wall_ms.saturating_sub(hlc.ms());
+            let age = step.now.wall_ms.saturating_sub(hlc.ms());
             let arrival = round_trip / 2 + Duration::from_millis(HEARTBEAT_BUSY_MS);
             wait = wait.max(arrival.saturating_sub(Duration::from_millis(age)));
             forward = forward.max(round_trip);
@@ -420,8 +420,8 @@ impl Replica {
     }
 
     /// Serves the waiting requests of a shard that can proceed after new entries or closed timestamps.
-    pub(crate) fn wake_sessions(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn wake_sessions(&mut self, step: &mut Step<'_>, shard: ShardId) {
+        let now = step.now.monotonic;
         let mut last_blocked = None;
         while let Some((queued, id)) = self.sessions.waiting.first(shard, last_blocked) {
             // Do not serve a forwarded write here, because the other node may have applied it. A forwarded read can be
@@ -440,7 +440,7 @@ impl Replica {
                     if let Some(job) = self.jobs.get_mut(&id) {
                         job.stage = JobStage::Clean;
                     }
-                    turn.emit(InternalEvent::Ready(id));
+                    step.emit(InternalEvent::Ready(id));
                 }
             }
         }
@@ -456,9 +456,9 @@ impl Replica {
     }
 
     /// Serves the waiting requests of all shards that can proceed after a node's closed timestamp has advanced.
-    pub(crate) fn wake_all_sessions(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn wake_all_sessions(&mut self, step: &mut Step<'_>) {
         for shard in self.waited_for() {
-            self.wake_sessions(turn, shard);
+            self.wake_sessions(step, shard);
         }
     }
 
@@ -473,7 +473,7 @@ impl Replica {
     }
 
     /// Forwards a session request that has waited here too long.
-    pub(crate) fn on_forward_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(crate) fn on_forward_timer(&mut self, step: &mut Step<'_>, id: JobId) {
         let waits =
             |j: &&Job| j.stage == JobStage::Session && !self.sessions.forwarded.contains_key(&id);
         let Some(job) = self.jobs.get(&id).map(Box::as_ref).filter(waits) else {
@@ -482,27 +482,27 @@ impl Replica {
         let shard = job.request.command.shard();
         let reads = job.request.command.is_read() && job.request.level == Level::Session;
         if reads && self.rules.broken(Mutant::SessionServedUncovered) {
-            self.serve_local(turn, id, shard);
+            self.serve_local(step, id, shard);
             return;
         }
         let missing = self.missing(shard, &job.request.context);
         let newest = missing.iter().max_by_key(|(_, hlc)| *hlc);
-        let (now, full) = (turn.now.monotonic, &job.full_replicas);
+        let (now, full) = (step.now.monotonic, &job.full_replicas);
         let target = newest.and_then(|(region, _)| self.nearest_in(now, *region, shard, full));
         let target = target.filter(|it| !job.cut_off_replicas.contains(it));
         // If there is no node to forward to, the request keeps waiting here until its deadline.
         if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
-            turn.note(Note::SessionForwarded);
-            self.forward(turn, id, target);
+            step.note(Note::SessionForwarded);
+            self.forward(step, id, target);
         }
     }
 
     /// Forwards a job that this node cannot serve to the nearest replica that can. Prefers a region that can commit the job.
-    pub(crate) fn forward_to_holder(&mut self, turn: &mut Turn<'_>, id: JobId, shard: ShardId) {
+    pub(crate) fn forward_to_holder(&mut self, step: &mut Step<'_>, id: JobId, shard: ShardId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
-        let (now, own) = (turn.now.monotonic, self.me.region);
+        let (now, own) = (step.now.monotonic, self.me.region);
         let placement = self.placement_of(shard);
         let stays_near = self.rules.broken(Mutant::ForwardedOnlyWithinRegion)
             && placement.servers().regions().contains_key(&own);
@@ -527,12 +527,12 @@ impl Replica {
         let why = match target.filter(|_| job.may_forward) {
             _ if self.is_removed() => REMOVED,
             _ if !job.full_replicas.is_empty() => {
-                return self.forward_past_full_disk(turn, id, holder_is_full());
+                return self.forward_past_full_disk(step, id, holder_is_full());
             }
             Some(_) if !self.peers_understand(&job.request.command) => NOT_UPGRADED,
-            Some((_, _, node)) => return self.forward(turn, id, node),
+            Some((_, _, node)) => return self.forward(step, id, node),
             None if !job.cut_off_replicas.is_empty() && is_weak_write(&job.request) => {
-                return self.wait_for_other_replica(turn, id);
+                return self.wait_for_other_replica(step, id);
             }
             None if job.request.level == Level::Strong && self.is_regional(shard) => NOT_IN_REGION,
             None if placement.readers().contains(self.me.node) => READ_ONLY,
@@ -540,7 +540,7 @@ impl Replica {
                 "this node does not hold a replica of the key and cannot reach a node that does; try another node"
             }
         };
-        self.refuse(turn, id, Reason::NotHere, why);
+        self.refuse(step, id, Reason::NotHere, why);
     }
 
     /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
@@ -550,46 +550,46 @@ impl Replica {
     }
 
     /// Forwards a retried write to the node that received its first attempt.
-    pub(crate) fn forward_to_first_node(&mut self, turn: &mut Turn<'_>, id: JobId, node: NodeId) {
+    pub(crate) fn forward_to_first_node(&mut self, step: &mut Step<'_>, id: JobId, node: NodeId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         let other_level = |(_, level)| level != job.request.level;
         let refusal = if job.request.retry_of.is_some_and(other_level) {
             Refusal::not_applied(Reason::Invalid, OTHER_LEVEL)
-        } else if job.may_forward && self.answers_retries(turn.now.monotonic, node) {
+        } else if job.may_forward && self.answers_retries(step.now.monotonic, node) {
             let request = job.request.clone();
-            return self.send_forward(turn, id, request, node);
+            return self.send_forward(step, id, request, node);
         } else {
             unknown(FIRST_NODE_UNREACHABLE)
         };
-        self.finish(turn, id, Err(refusal));
+        self.finish(step, id, Err(refusal));
     }
 
     /// Forwards a job that no node has applied.
-    pub(crate) fn forward(&mut self, turn: &mut Turn<'_>, id: JobId, to: NodeId) {
+    pub(crate) fn forward(&mut self, step: &mut Step<'_>, id: JobId, to: NodeId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         if self.is_about_to_leave(self.me.node) && !job.request.command.is_read() {
-            return self.refuse(turn, id, Reason::NotHere, LEAVING);
+            return self.refuse(step, id, Reason::NotHere, LEAVING);
         }
         let mut request = job.request.clone();
-        match self.prepare_forwarded_write(turn, &mut request, to) {
-            Ok(()) => self.send_forward(turn, id, request, to),
-            Err(refusal) => self.finish(turn, id, Err(refusal)),
+        match self.prepare_forwarded_write(step, &mut request, to) {
+            Ok(()) => self.send_forward(step, id, request, to),
+            Err(refusal) => self.finish(step, id, Err(refusal)),
         }
     }
 
-    fn send_forward(&mut self, turn: &mut Turn<'_>, id: JobId, mut request: Request, to: NodeId) {
-        request.deadline = self.time_left(id, turn.now.monotonic);
-        self.send_forward_within(turn, id, request, to);
+    fn send_forward(&mut self, step: &mut Step<'_>, id: JobId, mut request: Request, to: NodeId) {
+        request.deadline = self.time_left(id, step.now.monotonic);
+        self.send_forward_within(step, id, request, to);
     }
 
     /// Forwards a job. The request's deadline is the time that the peer may take.
     pub(crate) fn send_forward_within(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         request: Request,
         to: NodeId,
@@ -608,14 +608,14 @@ impl Replica {
         }
         let start = self.peers.get(&to).map_or(0, |peer| peer.start);
         let id = id.0;
-        self.send(turn, to, Message::Forward { id, start, request });
+        self.send(step, to, Message::Forward { id, start, request });
     }
 
     /// Resumes the reads that were forwarded to a node that has become unreachable. They wait for their entries here, or go to another
     /// node. A forwarded write may have been applied there, so its outcome is unknown. A retry that was forwarded to the node of its first
     /// attempt fails immediately with an unknown outcome, because only that node knows the outcome.
-    pub(crate) fn resume_forwarded_reads(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn resume_forwarded_reads(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let gone = |node: &NodeId| !self.peers.get(node).is_some_and(|p| p.reachable(now));
         let unanswered = |is_meant: &dyn Fn(&Request) -> bool| -> Vec<JobId> {
             let forwarded = self.sessions.forwarded.iter();
@@ -625,21 +625,21 @@ impl Replica {
         };
         let back = unanswered(&|request| request.command.is_read());
         for id in unanswered(&|request| self.node_of_first_attempt(request).is_some()) {
-            self.finish(turn, id, Err(unknown(FIRST_NODE_UNREACHABLE)));
+            self.finish(step, id, Err(unknown(FIRST_NODE_UNREACHABLE)));
         }
         for id in back {
             self.sessions.forwarded.remove(&id);
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = JobStage::Clean;
             }
-            turn.emit(InternalEvent::Ready(id));
+            step.emit(InternalEvent::Ready(id));
         }
     }
 
     /// Handles a request that a peer has forwarded.
     pub(crate) fn on_forward(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         number: u64,
         mut request: Request,
@@ -650,7 +650,7 @@ impl Replica {
             return;
         }
         let bound = Duration::from_millis(DEADLINE_MAX_MS);
-        request.deadline = turn.now.monotonic + request.deadline.min(bound);
+        request.deadline = step.now.monotonic + request.deadline.min(bound);
         // Limit the open requests here too. The forwarding node's limit is not enough, because a cancelled request no longer counts there,
         // but continues to run here.
         let is_full = self.jobs.len() >= self.batches.caps.open_requests;
@@ -659,8 +659,8 @@ impl Replica {
             .or_else(|| is_full.then(|| Refusal::not_applied(Reason::Overloaded, OVERLOADED)));
         let id = self.open_job(Requester::Peer(from, number), request);
         match refusal {
-            Some(refusal) => self.finish(turn, id, Err(refusal)),
-            None => turn.emit(InternalEvent::Ready(id)),
+            Some(refusal) => self.finish(step, id, Err(refusal)),
+            None => step.emit(InternalEvent::Ready(id)),
         }
     }
 
@@ -687,7 +687,7 @@ impl Replica {
     /// Handles the reply to a forwarded request.
     pub(crate) fn on_forwarded(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         number: u64,
         mut result: Result<Reply, Refusal>,
@@ -700,10 +700,10 @@ impl Replica {
         self.sessions.forwarded.remove(&id);
         self.forget_elsewhere(id, &result);
         if let Some(refusal) = self.note_full_disk(id, from, &result) {
-            return self.resume_after_full_disk(turn, id, refusal);
+            return self.resume_after_full_disk(step, id, refusal);
         }
         if let Err(refusal) = &result
-            && self.forward_past_cut_off(turn, id, from, refusal)
+            && self.forward_past_cut_off(step, id, from, refusal)
         {
             return;
         }
@@ -714,7 +714,7 @@ impl Replica {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.stage = JobStage::Clean;
             }
-            return turn.emit(InternalEvent::Ready(id));
+            return step.emit(InternalEvent::Ready(id));
         }
         let far = self
             .peers
@@ -724,6 +724,6 @@ impl Replica {
             reply.receipt.forwarded_to = Some(from);
             reply.receipt.wan_round_trips += u8::from(far);
         }
-        self.finish(turn, id, result);
+        self.finish(step, id, result);
     }
 }

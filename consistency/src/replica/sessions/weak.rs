@@ -25,7 +25,7 @@ use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 use crate::session::Context;
 use crate::unstable::{Capability, Envelope, Message, Request};
@@ -128,12 +128,12 @@ impl Replica {
     }
 
     /// Stores what the peers have reported, if that has changed.
-    pub(super) fn store_mixing_progress(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn store_mixing_progress(&mut self, step: &mut Step<'_>) {
         let may_store = self.allows(Capability::SessionsInOutage);
         let weak = &mut self.sessions.weak;
         if may_store && weak.stored != weak.mixing {
             weak.stored.clone_from(&weak.mixing);
-            turn.store(Family::Meta, layout::MIXING.into(), &weak.stored);
+            step.store(Family::Meta, layout::MIXING.into(), &weak.stored);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The writes of one *step*, in which a replica handles one event, sorted by column family and key.
+//! The writes of one step, sorted by column family and key.
 
 use std::collections::BTreeMap;
 

@@ -32,15 +32,15 @@ use crate::unstable::{Delegated, Message};
 use crate::version::{Ballot, ShardEpoch};
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Handles a message of the strong register: a request to this acceptor, or a response to this coordinator.
-    pub(crate) fn on_vote_message(&mut self, turn: &mut Turn<'_>, from: NodeId, message: Message) {
+    pub(crate) fn on_vote_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         match message {
             Message::Prepare { vote, ballot } => {
-                if self.may_vote(turn, from, &vote) {
-                    self.on_prepare(turn, from, vote, ballot);
+                if self.may_vote(step, from, &vote) {
+                    self.on_prepare(step, from, vote, ballot);
                 }
             }
             Message::Accept {
@@ -49,46 +49,46 @@ impl Replica {
                 value,
                 next,
             } => {
-                if self.may_vote(turn, from, &vote) {
-                    self.on_accept(turn, from, vote, ballot, next, &value);
+                if self.may_vote(step, from, &vote) {
+                    self.on_accept(step, from, vote, ballot, next, &value);
                 }
             }
             // Only a fully confirmed node takes part in delegation and combining, whose votes reach further nodes.
             Message::Delegate(delegation) => {
                 if self.votes()
-                    && self.may_vote(turn, delegation.ballot.origin.node, &delegation.vote)
+                    && self.may_vote(step, delegation.ballot.origin.node, &delegation.vote)
                 {
-                    self.on_delegate(turn, from, delegation);
+                    self.on_delegate(step, from, delegation);
                 }
             }
             Message::Delegated(delegation) if !delegation.back.is_empty() => {
                 if self.votes()
-                    && self.may_vote(turn, delegation.ballot.origin.node, &delegation.vote)
+                    && self.may_vote(step, delegation.ballot.origin.node, &delegation.vote)
                 {
-                    self.on_delegated_back(turn, from, delegation);
+                    self.on_delegated_back(step, from, delegation);
                 }
             }
             Message::Combine {
                 vote,
                 errand: batch,
             } => {
-                if self.votes() && self.may_vote(turn, from, &vote) {
-                    self.on_combine(turn, from, vote, batch);
+                if self.votes() && self.may_vote(step, from, &vote) {
+                    self.on_combine(step, from, vote, batch);
                 }
             }
             Message::Read { vote, have } => {
-                if self.may_vote(turn, from, &vote) {
-                    self.on_read(turn, from, vote, have);
+                if self.may_vote(step, from, &vote) {
+                    self.on_read(step, from, vote, have);
                 }
             }
             Message::StaleEpoch { vote, epoch } => {
-                self.adopt_epoch(turn, vote.row.shard(), epoch);
+                self.adopt_epoch(step, vote.row.shard(), epoch);
             }
-            answer => self.on_vote_answer(turn, from, answer),
+            answer => self.on_vote_answer(step, from, answer),
         }
     }
 
-    fn on_vote_answer(&mut self, turn: &mut Turn<'_>, from: NodeId, message: Message) {
+    fn on_vote_answer(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let (Message::Promised { vote, .. }
         | Message::Accepted { vote, .. }
         | Message::Delegated(Delegated { vote, .. })
@@ -99,13 +99,13 @@ impl Replica {
             return;
         };
         if let Message::Delegated(batch) = &message {
-            self.note_delegates_responded(turn.now.monotonic, batch);
+            self.note_delegates_responded(step.now.monotonic, batch);
         }
         let vote = vote.clone();
         let epoch = self.epoch_of(vote.row.shard());
         if epoch != Some(vote.epoch) && !self.rules.broken(Mutant::EpochsCountedTogether) {
             // Votes of different epochs never count together.
-            turn.note(Note::EpochRefused);
+            step.note(Note::EpochRefused);
             return;
         }
         let read = self.strong.reads.get(&vote.round).map(|read| read.row());
@@ -116,15 +116,15 @@ impl Replica {
         match message {
             Message::Promised {
                 ballot, promise, ..
-            } => self.on_promised(turn, from, &vote, ballot, promise),
-            Message::Delegated(batch) => self.on_delegated(turn, batch),
+            } => self.on_promised(step, from, &vote, ballot, promise),
+            Message::Delegated(batch) => self.on_delegated(step, batch),
             Message::Combined {
                 ballot, combined, ..
-            } => self.on_combined(turn, from, &vote, ballot, combined),
+            } => self.on_combined(step, from, &vote, ballot, combined),
             Message::Accepted { ballot, along, .. } => {
                 match self.strong.proposals.get(&vote.round).cloned() {
-                    Some(row) => self.on_proposal_accepted(turn, from, &row, ballot, along),
-                    None => self.on_write_back_accepted(turn, from, vote.round, ballot),
+                    Some(row) => self.on_proposal_accepted(step, from, &row, ballot, along),
+                    None => self.on_write_back_accepted(step, from, vote.round, ballot),
                 }
             }
             // An acceptor rejects a duplicate request because it has already promised that same ballot. Ignore the
@@ -132,21 +132,21 @@ impl Replica {
             Message::Nack {
                 ballot, promised, ..
             } if ballot == promised => {}
-            Message::Nack { promised, .. } => self.on_nack(turn, &vote, promised),
-            Message::ReadAnswer { answer, .. } => self.on_read_answer(turn, from, &vote, answer),
+            Message::Nack { promised, .. } => self.on_nack(step, &vote, promised),
+            Message::ReadAnswer { answer, .. } => self.on_read_answer(step, from, &vote, answer),
             _ => {}
         }
     }
 
     /// Handles a rejection from an acceptor, or from the node to which the batch was forwarded (`combining.rs`). `promised` is the
     /// competing ballot.
-    fn on_nack(&mut self, turn: &mut Turn<'_>, vote: &Vote, promised: Ballot) {
-        if self.on_batch_returned(turn, vote, promised) {
+    fn on_nack(&mut self, step: &mut Step<'_>, vote: &Vote, promised: Ballot) {
+        if self.on_batch_returned(step, vote, promised) {
             return;
         }
         match self.strong.proposals.get(&vote.round).cloned() {
-            Some(row) => self.on_proposal_refused(turn, &row, promised),
-            None => self.on_write_back_refused(turn, vote.round),
+            Some(row) => self.on_proposal_refused(step, &row, promised),
+            None => self.on_write_back_refused(step, vote.round),
         }
     }
 
@@ -155,7 +155,7 @@ impl Replica {
     }
 
     /// Whether this node may vote on a request. Adopts a newer epoch, and answers a request from an older epoch with the current one.
-    fn may_vote(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: &Vote) -> bool {
+    fn may_vote(&mut self, step: &mut Step<'_>, from: NodeId, vote: &Vote) -> bool {
         let shard = vote.row.shard();
         let held = self
             .shards
@@ -163,24 +163,24 @@ impl Replica {
             .filter(|it| it.voters().contains(self.me.node));
         let Some(epoch) = held
             .map(|it| it.epoch)
-            .filter(|_| self.votes_for(turn.now.monotonic, shard, from))
+            .filter(|_| self.votes_for(step.now.monotonic, shard, from))
         else {
             return false;
         };
         if vote.epoch < epoch && !self.rules.broken(Mutant::EpochsCountedTogether) {
-            turn.note(Note::EpochRefused);
+            step.note(Note::EpochRefused);
             let vote = vote.clone();
-            self.send(turn, from, Message::StaleEpoch { vote, epoch });
+            self.send(step, from, Message::StaleEpoch { vote, epoch });
             return false;
         }
         if vote.epoch > epoch {
-            self.adopt_epoch(turn, shard, vote.epoch);
+            self.adopt_epoch(step, shard, vote.epoch);
         }
         true
     }
 
     /// Adopts a newer epoch, which becomes durable before any vote in it. Operations in progress restart with new ballots.
-    pub(crate) fn adopt_epoch(&mut self, turn: &mut Turn<'_>, shard: ShardId, epoch: ShardEpoch) {
+    pub(crate) fn adopt_epoch(&mut self, step: &mut Step<'_>, shard: ShardId, epoch: ShardEpoch) {
         let Some(held) = self
             .shards
             .get_mut(&shard)
@@ -189,15 +189,15 @@ impl Replica {
             return;
         };
         held.epoch = epoch;
-        turn.store(Family::Meta, layout::epoch(shard), &epoch);
+        step.store(Family::Meta, layout::epoch(shard), &epoch);
         self.strong.kept.forget(shard);
-        self.restart_proposals(turn, shard);
-        self.restart_reads(turn, shard);
+        self.restart_proposals(step, shard);
+        self.restart_reads(step, shard);
     }
 
     /// Restarts all strong operations after the roles of replicas have changed. Discards all ballots that were reserved for later writes,
     /// and the hints about which node proposes for each contended row.
-    pub(crate) fn restart_strong(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn restart_strong(&mut self, step: &mut Step<'_>) {
         (self.strong.kept, self.strong.owners) = Default::default();
         // Allow each batch to be delegated to every region again (`delegation.rs`). A region may have dropped a batch only because the
         // batch came from the previous rebalancing stage.
@@ -206,16 +206,16 @@ impl Replica {
             batch.delegates.clear();
         }
         for shard in self.strong.rows().map(Row::shard).collect::<BTreeSet<_>>() {
-            self.restart_proposals(turn, shard);
-            self.restart_reads(turn, shard);
+            self.restart_proposals(step, shard);
+            self.restart_reads(step, shard);
         }
-        self.restart_ranges(turn);
-        self.refuse_unreachable(turn);
+        self.restart_ranges(step);
+        self.refuse_unreachable(step);
     }
 
     /// The acceptor's votes on a row, including the restart promise.
-    pub(crate) fn load_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
-        let mut slot = self.load_stored_slot(turn, row)?;
+    pub(crate) fn load_slot(&self, step: &Step<'_>, row: &Row) -> Result<Slot, Damaged> {
+        let mut slot = self.load_stored_slot(step, row)?;
         slot.promised = slot.promised.max(self.restart_promise());
         Ok(slot)
     }
@@ -226,13 +226,13 @@ impl Replica {
     /// value. Otherwise, a node that has restarted would have to propose every copied row again.
     pub(crate) fn load_slot_for_copy(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         ballot: Ballot,
     ) -> Result<Slot, Damaged> {
-        let mut slot = self.load_stored_slot(turn, row)?;
+        let mut slot = self.load_stored_slot(step, row)?;
         let restart = self.restart_promise();
-        let is_chosen = || matches!(self.record(turn, row), Ok(Some(it)) if it.chosen >= ballot);
+        let is_chosen = || matches!(self.record(step, row), Ok(Some(it)) if it.chosen >= ballot);
         if slot.accepted < ballot && ballot < restart && !is_chosen() {
             slot.promised = slot.promised.max(restart);
         }
@@ -240,10 +240,10 @@ impl Replica {
     }
 
     /// The acceptor's votes on a row, without the restart promise.
-    fn load_stored_slot(&self, turn: &Turn<'_>, row: &Row) -> Result<Slot, Damaged> {
+    fn load_stored_slot(&self, step: &Step<'_>, row: &Row) -> Result<Slot, Damaged> {
         let promised: Option<Ballot> =
-            turn.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
-        let accepted = self.load_accepted(turn, row)?;
+            step.load(Family::Slot, &layout::slot(row, layout::PROMISED))?;
+        let accepted = self.load_accepted(step, row)?;
         // A row without a slot may have had its votes garbage-collected, so ballots up to the shard's *watermark*, the upper bound of all
         // collected ballots, must be rejected. An acceptor accepts a ballot that equals its promise, so the row counts as having promised
         // the ballot that follows the watermark.
@@ -270,20 +270,20 @@ impl Replica {
     /// Loads a row's slot and its record in the eventual view.
     pub(crate) fn load_row(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
     ) -> Result<(Slot, Option<Record>), Damaged> {
-        Ok((self.load_slot(turn, row)?, self.read_for_reply(turn, row)?))
+        Ok((self.load_slot(step, row)?, self.read_for_reply(step, row)?))
     }
 
     /// Reads a row to report to a client or a peer. Hides a tombstone that collection has marked for removal (*retired*), because reporting
     /// it could copy it back to replicas that have already removed it.
     pub(crate) fn read_for_reply(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
     ) -> Result<Option<Record>, Damaged> {
-        let record = self.record(turn, row)?;
+        let record = self.record(step, row)?;
         Ok(record.filter(|record| self.is_reportable(record)))
     }
 
@@ -291,23 +291,23 @@ impl Replica {
         !record.retired || self.rules.broken(Mutant::RetiredTold)
     }
 
-    fn on_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: Vote, ballot: Ballot) {
-        let (mut slot, record) = match self.load_row(turn, &vote.row) {
+    fn on_prepare(&mut self, step: &mut Step<'_>, from: NodeId, vote: Vote, ballot: Ballot) {
+        let (mut slot, record) = match self.load_row(step, &vote.row) {
             Ok(loaded) => loaded,
             // Do not promise if the row is unreadable. A promise without the row would make the proposer conclude that the row has no
             // eventual writes.
             Err(damage) if from == self.me.node => {
-                self.refuse_damaged(turn, &vote.row, damage);
+                self.refuse_damaged(step, &vote.row, damage);
                 return;
             }
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
         let message = match slot.prepare(ballot) {
             Ok(()) => {
-                self.store_promise(turn, &vote.row, ballot);
+                self.store_promise(step, &vote.row, ballot);
                 Message::Promised {
                     vote,
                     ballot,
@@ -320,13 +320,13 @@ impl Replica {
                 promised: nack.promised,
             },
         };
-        self.send(turn, from, message);
+        self.send(step, from, message);
     }
 
     /// Promises the ballot that the proposer of the accepted value will use next. Returns whether the promise was made.
     pub(crate) fn promise_along(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         slot: &mut Slot,
         next: Ballot,
@@ -337,23 +337,23 @@ impl Replica {
         );
         let promised = slot.promise_along(next, self.rules);
         if promised {
-            self.store_promise(turn, row, slot.promised);
+            self.store_promise(step, row, slot.promised);
         }
         promised
     }
 
-    pub(crate) fn store_promise(&mut self, turn: &mut Turn<'_>, row: &Row, ballot: Ballot) {
-        self.strong.intents.note_promise(row, turn.now.monotonic);
+    pub(crate) fn store_promise(&mut self, step: &mut Step<'_>, row: &Row, ballot: Ballot) {
+        self.strong.intents.note_promise(row, step.now.monotonic);
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::PromiseNotDurable) {
             return self.promise_in_memory(row, ballot);
         }
-        turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
+        step.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
     }
 
     fn on_accept(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: Vote,
         ballot: Ballot,
@@ -362,22 +362,22 @@ impl Replica {
     ) {
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::ViewJoinedAtCommit) && vote.round == 0 {
-            return self.join_chosen(turn, &vote.row, ballot, value);
+            return self.join_chosen(step, &vote.row, ballot, value);
         }
-        let mut slot = match self.load_slot(turn, &vote.row) {
+        let mut slot = match self.load_slot(step, &vote.row) {
             Ok(slot) => slot,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
         let message = match slot.accept(ballot, value, self.rules) {
             Ok(news) => {
                 if news {
-                    self.store_accepted(turn, &vote.row, ballot, value);
+                    self.store_accepted(step, &vote.row, ballot, value);
                 }
                 let along =
-                    next.is_some_and(|next| self.promise_along(turn, &vote.row, &mut slot, next));
+                    next.is_some_and(|next| self.promise_along(step, &vote.row, &mut slot, next));
                 Message::Accepted {
                     vote,
                     ballot,
@@ -387,7 +387,7 @@ impl Replica {
             Err(nack) => {
                 if slot.accepted == ballot {
                     // Two different values under one ballot mean that the sender is damaged or malicious.
-                    turn.note(Note::DamageMet);
+                    step.note(Note::DamageMet);
                 }
                 Message::Nack {
                     vote,
@@ -396,38 +396,38 @@ impl Replica {
                 }
             }
         };
-        self.send(turn, from, message);
+        self.send(step, from, message);
     }
 
     /// Stores an accepted value, and schedules its row for recovery in case no log entry shows that the value was chosen (`recovery.rs`).
     pub(crate) fn store_accepted(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
-        self.write_accepted(turn, row, ballot, value);
+        self.write_accepted(step, row, ballot, value);
         self.maintenance.note_accepted(row, value);
-        self.note_intents(turn.now.monotonic, row, value);
+        self.note_intents(step.now.monotonic, row, value);
         if value.state.is_some() {
             self.strong
                 .unsettled
-                .accepted(row, ballot, turn.now.monotonic);
+                .accepted(row, ballot, step.now.monotonic);
         } else {
             self.strong.unsettled.remove(row);
         }
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::MergeAtAccept) {
-            self.join_chosen(turn, row, ballot, value);
+            self.join_chosen(step, row, ballot, value);
         }
     }
 
-    fn on_read(&mut self, turn: &mut Turn<'_>, from: NodeId, vote: Vote, have: Ballot) {
-        let (slot, record) = match self.load_row(turn, &vote.row) {
+    fn on_read(&mut self, step: &mut Step<'_>, from: NodeId, vote: Vote, have: Ballot) {
+        let (slot, record) = match self.load_row(step, &vote.row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
@@ -437,7 +437,7 @@ impl Replica {
             eventual: unreported(record, &slot),
             value: slot.value.filter(|_| slot.accepted != have),
         };
-        self.send(turn, from, Message::ReadAnswer { vote, answer });
+        self.send(step, from, Message::ReadAnswer { vote, answer });
     }
 }
 

@@ -29,7 +29,7 @@ use crate::replica::listing::listed_value;
 use crate::replica::pending::{Job, JobId, Requester};
 use crate::replica::replies::{answer_at, bundle_full, context_of, overflow, unwritable};
 use crate::replica::shard::{PendingReply, Shard};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::claims::is_plain_write;
 use crate::replica::strong::intents::{step_answer, step_of};
 use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
@@ -38,32 +38,34 @@ impl Replica {
     /// Answers the local operations in a chosen batch, and logs the value if one of them has changed or read it.
     pub(crate) fn answer_batch(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         batch: &OpenBatch,
         proposal: &BatchProposal,
     ) {
-        self.record_unlogged_losers(turn, row, batch, proposal);
-        let (hlc, value) = (self.reply_hlc(turn), &*proposal.value);
+        self.record_unlogged_losers(step, row, batch, proposal);
+        let (hlc, value) = (self.reply_hlc(step), &*proposal.value);
         let (mut results, mut needs_entry) = (Vec::new(), false);
         for (&id, outcome) in batch.jobs.iter().zip(&proposal.outcomes) {
             let Some(job) = self.jobs.get(&id) else {
                 needs_entry = true;
                 continue;
             };
-            let step = step_of(&job.request.command);
+            let intent_step = step_of(&job.request.command);
             let is_locked =
                 *outcome == Outcome::Locked || self.is_locked_read(job, value, proposal.moment);
             let trips = batch.round_trips.saturating_add(job.round_trips);
-            if is_locked && step.is_none() {
-                self.wait_for_lock(turn, id, trips);
+            if is_locked && intent_step.is_none() {
+                self.wait_for_lock(step, id, trips);
                 continue;
             }
             if is_plain_write(&job.request.command) {
                 // This node's writes have had their turn.
                 self.strong.kept_priorities.take(std::slice::from_ref(row));
             }
-            if batch.is_void && step.is_none() && matches!(outcome, Outcome::ConditionFailed { .. })
+            if batch.is_void
+                && intent_step.is_none()
+                && matches!(outcome, Outcome::ConditionFailed { .. })
             {
                 needs_entry = true;
                 results.push((id, Err(Refusal::outdated_plan())));
@@ -76,17 +78,18 @@ impl Replica {
                 self.strong_receipt(row.shard(), &proposal.votes, trips, proposal.path);
             (receipt.absorbed, receipt.merged) = (proposal.absorbed, proposal.absorbed);
             let outcome = if is_locked { &Outcome::Locked } else { outcome };
-            let answer =
-                match self.may_have_lost(row.shard(), step, value) && *outcome == Outcome::Read {
-                    true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
-                    false => answer(
-                        job,
-                        outcome,
-                        proposal,
-                        &context,
-                        self.allows(Capability::TransactionGroups),
-                    ),
-                };
+            let answer = match self.may_have_lost(row.shard(), intent_step, value)
+                && *outcome == Outcome::Read
+            {
+                true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
+                false => answer(
+                    job,
+                    outcome,
+                    proposal,
+                    &context,
+                    self.allows(Capability::TransactionGroups),
+                ),
+            };
             let result = answer.map(|answer| Reply {
                 answer,
                 level: Level::Strong,
@@ -94,13 +97,13 @@ impl Replica {
                 hlc,
                 receipt,
             });
-            let published = match step {
+            let published = match intent_step {
                 Some(IntentStep::Publish(attempt, _)) => value.intent(*attempt),
                 _ => None,
             };
-            let is_prepared = step.is_some() && matches!(outcome, Outcome::Done { .. });
+            let is_prepared = intent_step.is_some() && matches!(outcome, Outcome::Done { .. });
             match (published, result) {
-                (Some(intent), Ok(reply)) => self.publish(turn, id, row, value, intent, reply),
+                (Some(intent), Ok(reply)) => self.publish(step, id, row, value, intent, reply),
                 (_, result) => {
                     needs_entry |= !is_locked && !is_prepared;
                     results.push((id, result));
@@ -113,13 +116,13 @@ impl Replica {
             .any(|it| matches!(it.action, Action::Intent(_)));
         if !batch.jobs.is_empty() && (!needs_entry || (has_steps && value.state.is_none())) {
             // A transaction relies on these votes although no entry follows, so this node must notice if a voter loses them.
-            self.store_all_seen(turn);
+            self.store_all_seen(step);
         }
         if needs_entry {
-            return self.answer_with_entry(turn, row, proposal.ballot, value, results);
+            return self.answer_with_entry(step, row, proposal.ballot, value, results);
         }
         for (id, result) in results {
-            self.finish(turn, id, result);
+            self.finish(step, id, result);
         }
     }
 
@@ -160,7 +163,7 @@ impl Replica {
     /// write and then lost its own entry, so a backup must not date the write by this entry.
     fn earlier_time(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         value: &StrongValue,
         logged: Hlc,
@@ -175,7 +178,7 @@ impl Replica {
             return None;
         }
         // If the row already has the value, an earlier entry has dated it. A damaged row is reported when the entry is applied.
-        let stored = self.record(turn, row).ok().flatten();
+        let stored = self.record(step, row).ok().flatten();
         let is_new = value
             .state
             .as_ref()?
@@ -196,7 +199,7 @@ impl Replica {
     /// Appends a chosen value to the local log, and replies once the entry is durable. The session token of every reply covers the entry.
     pub(crate) fn answer_with_entry(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &StrongValue,
@@ -204,7 +207,7 @@ impl Replica {
     ) {
         #[cfg(feature = "mutants")]
         if self.mutant_skips_entry(&results) {
-            return self.answer_without_entry(turn, value, results);
+            return self.answer_without_entry(step, value, results);
         }
         let logs = self.logs_strong_values(row.shard());
         let Some(state) = value.state.clone().filter(|_| logs) else {
@@ -212,21 +215,21 @@ impl Replica {
             // nothing, and leaves the entry to the voters. It has no clients, and if the rebalancing were rolled back,
             // no session would wait for an entry in its log.
             for (id, result) in results {
-                self.finish(turn, id, result);
+                self.finish(step, id, result);
             }
             return;
         };
-        self.store_all_seen(turn);
+        self.store_all_seen(step);
         if value.has_write_behind_intent() && !self.rules.broken(Mutant::WriteBehindIntentLogged) {
             // The intent may have been published before this write was made. A strong change stream would then take the write for the later
             // version (`changes/chosen.rs`). No client can read it from the locked row, and the session tokens cover its own entry through
             // `value.deps`. The step that removes the intent logs the winner.
             for (id, result) in results {
-                self.finish(turn, id, result);
+                self.finish(step, id, result);
             }
             return;
         }
-        let hlc = self.entry_time(turn, &state);
+        let hlc = self.entry_time(step, &state);
         let entry = Entry {
             hlc,
             deps: value.deps.clone(),
@@ -237,18 +240,18 @@ impl Replica {
                 chosen: ballot,
             }],
             extension: self
-                .earlier_time(turn, row, value, hlc)
+                .earlier_time(step, row, value, hlc)
                 .map_or_else(Bytes::new, Entry::extension_for),
         };
         #[cfg(feature = "mutants")]
         let hlc = self.mutate_token_time(hlc, value);
-        self.append_and_answer(turn, row, entry, hlc, results);
+        self.append_and_answer(step, row, entry, hlc, results);
     }
 
     /// Appends an entry, and sends the results with `hlc` in their session tokens once the entry is durable.
     pub(crate) fn append_and_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         entry: Entry,
         hlc: Hlc,
@@ -285,7 +288,7 @@ impl Replica {
                 }
             })
             .collect();
-        self.append(turn, row.shard(), entry, waiting);
+        self.append(step, row.shard(), entry, waiting);
     }
 }
 

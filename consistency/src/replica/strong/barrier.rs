@@ -23,7 +23,7 @@ use crate::version::Ballot;
 
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::recovery::only_reads;
 
 /// The rows that this acceptor must settle in each keyspace whose check is running.
@@ -64,29 +64,29 @@ fn void(operation: &mut Operation) {
 
 impl Replica {
     /// Stops the writes in progress in a keyspace whose barrier has just risen.
-    pub(crate) fn stop_unchecked_writes(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId) {
+    pub(crate) fn stop_unchecked_writes(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId) {
         let is_affected = |it: &&Row| it.shard().keyspace == keyspace && !it.is_internal();
         let rows = self.strong.coordinators.keys().filter(is_affected);
         for row in rows.cloned().collect::<Vec<Row>>() {
             for id in self.void_batches(&row) {
-                self.finish(turn, id, Err(Refusal::outdated_plan()));
+                self.finish(step, id, Err(Refusal::outdated_plan()));
             }
             if !self.rules.broken(Mutant::ForwardedBatchPassesBarrier) {
-                self.return_batches_to_senders(turn, &row);
+                self.return_batches_to_senders(step, &row);
             }
         }
     }
 
     /// Restarts the strong operations in a keyspace whose barrier has just risen, and starts to settle its rows.
-    pub(crate) fn begin_settling(&mut self, turn: &mut Turn<'_>, keyspace: KeyspaceId) {
+    pub(crate) fn begin_settling(&mut self, step: &mut Step<'_>, keyspace: KeyspaceId) {
         // Promises from before the barrier may report a value that their acceptors have replaced since, and will not settle.
         let shards = self.shards.range(ShardId::all_of(keyspace));
         for shard in shards.map(|it| *it.0).collect::<Vec<ShardId>>() {
-            self.restart_proposals(turn, shard);
-            self.restart_reads(turn, shard);
+            self.restart_proposals(step, shard);
+            self.restart_reads(step, shard);
         }
         self.strong.settling.0.remove(&keyspace);
-        self.list_rows_to_settle(turn);
+        self.list_rows_to_settle(step);
     }
 
     /// Voids the writes in a row's batches that have been proposed. Returns the outdated writes that have not been proposed.
@@ -114,7 +114,7 @@ impl Replica {
     /// Rejects a message that may carry a write from a node that does not know the unique indexes. Returns whether it did.
     pub(crate) fn reject_outdated_proposal(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         envelope: &Envelope,
     ) -> bool {
         let (to, vote, ballot) = match &envelope.message {
@@ -143,7 +143,7 @@ impl Replica {
             ballot,
             promised,
         };
-        self.send(turn, to, rejection);
+        self.send(step, to, rejection);
         true
     }
 
@@ -156,7 +156,7 @@ impl Replica {
     }
 
     /// Lists the unsettled and locked rows of the keyspaces that need a list, as soon as all such rows are known.
-    fn list_rows_to_settle(&mut self, turn: &Turn<'_>) {
+    fn list_rows_to_settle(&mut self, step: &Step<'_>) {
         let checked: Vec<KeyspaceId> = self.barriers.checked_keyspaces().collect();
         let (stage, votes) = (self.moves().since, self.votes());
         let lists = &mut self.strong.settling.0;
@@ -170,7 +170,7 @@ impl Replica {
             let shards: Vec<ShardId> = held.map(|it| *it.0).collect();
             let strong = &mut self.strong;
             if !shards.iter().all(|it| strong.unsettled.is_complete(*it)) {
-                self.hasten_slot_scan(turn.now.monotonic);
+                self.hasten_slot_scan(step.now.monotonic);
                 continue;
             }
             let mut rows = BTreeMap::new();
@@ -189,14 +189,14 @@ impl Replica {
     }
 
     /// Advances the settling of some rows in each keyspace whose check is running.
-    pub(crate) fn settle_rows(&mut self, turn: &mut Turn<'_>) {
-        self.list_rows_to_settle(turn);
+    pub(crate) fn settle_rows(&mut self, step: &mut Step<'_>) {
+        self.list_rows_to_settle(step);
         let lists = self.strong.settling.0.values();
         let some = lists.flat_map(|it| it.rows.iter().take(self.batches.recovered_rows));
         let some: Vec<(Row, Option<Ballot>)> = some.map(|it| (it.0.clone(), *it.1)).collect();
         for (row, accepted) in some {
-            if let Err(damage) = self.settle_row(turn, row, accepted) {
-                self.handle_damage(turn, damage);
+            if let Err(damage) = self.settle_row(step, row, accepted) {
+                self.handle_damage(step, damage);
             }
         }
     }
@@ -204,11 +204,11 @@ impl Replica {
     /// The first call for a row only reads its ballot, because the write is usually about to be chosen.
     fn settle_row(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: Row,
         known: Option<Ballot>,
     ) -> Result<(), Damaged> {
-        let (slot, record) = (self.load_slot(turn, &row)?, self.record(turn, &row)?);
+        let (slot, record) = (self.load_slot(step, &row)?, self.record(step, &row)?);
         let accepted = known.unwrap_or(slot.accepted).min(slot.accepted);
         let chosen = record.map_or(Ballot::ZERO, |it| it.chosen);
         let (shard, settling) = (row.shard(), &mut self.strong.settling);
@@ -220,9 +220,9 @@ impl Replica {
             && chosen < accepted
             && !self.strong.coordinates(&row)
             && self.serves(shard)
-            && self.quorum_reachable(turn.now.monotonic, shard)
+            && self.quorum_reachable(step.now.monotonic, shard)
         {
-            self.propose_row(turn, row);
+            self.propose_row(step, row);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use crate::transaction::{IntentStep, KeptPriority, LinkDelay, Priority};
 use crate::unstable::{Capability, Command, Reason};
 
 use crate::replica::pending::{JobId, JobStage};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::intents::step_of;
 use crate::replica::{Replica, Timer};
 
@@ -21,11 +21,11 @@ const CONTENDED: &str = "transactions kept the key locked until the deadline, so
 impl Replica {
     /// Serves a read or write that met a lock again after a pause, or fails it if the next try might not end before its deadline. From now
     /// on, the request leaves a claim on the row.
-    pub(crate) fn wait_for_lock(&mut self, turn: &mut Turn<'_>, id: JobId, round_trips: u8) {
+    pub(crate) fn wait_for_lock(&mut self, step: &mut Step<'_>, id: JobId, round_trips: u8) {
         let Some(shard) = self.jobs.get(&id).map(|it| it.request.command.shard()) else {
             return;
         };
-        let (now, clock) = (turn.now.monotonic, self.clock.read(turn.now));
+        let (now, clock) = (step.now.monotonic, self.clock.read(step.now));
         let round_trip = self.quorum_round_trip(now, shard);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
@@ -51,7 +51,7 @@ impl Replica {
         (job.stage, job.round_trips) = (JobStage::Clean, round_trips);
         match now + (pause + round_trip) * 2 < job.request.deadline {
             true => self.set_timer(now + pause, Timer::Locked(id)),
-            false => self.refuse(turn, id, Reason::Contended, CONTENDED),
+            false => self.refuse(step, id, Reason::Contended, CONTENDED),
         }
     }
 

@@ -44,7 +44,7 @@ use crate::request::Path;
 use crate::unstable::{Batch, Combined, Executed, Message};
 use crate::version::{Ballot, Origin};
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
@@ -119,8 +119,8 @@ impl Owners {
 
 impl Replica {
     /// Decides whether to yield a row to the proposer of the competing ballot `promised`. If so, records that node as the owner.
-    pub(crate) fn yields(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) -> bool {
-        let now = turn.now.monotonic;
+    pub(crate) fn yields(&mut self, step: &mut Step<'_>, row: &Row, promised: Ballot) -> bool {
+        let now = step.now.monotonic;
         let owner = promised.origin.node;
         if !self.is_suitable_owner(now, row, owner) {
             return false;
@@ -130,7 +130,7 @@ impl Replica {
             if !self.ranks_before(now, owner) {
                 return false;
             }
-            self.return_forwarded_batches(turn, row, |_| promised);
+            self.return_forwarded_batches(step, row, |_| promised);
         }
         let Some(batch) = self.open_batch_mut(row) else {
             return false;
@@ -186,14 +186,14 @@ impl Replica {
     }
 
     /// Returns all forwarded batches to their coordinators, which should propose them.
-    pub(super) fn return_batches_to_senders(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        self.return_forwarded_batches(turn, row, |origin| Ballot { n: 1, origin });
+    pub(super) fn return_batches_to_senders(&mut self, step: &mut Step<'_>, row: &Row) {
+        self.return_forwarded_batches(step, row, |origin| Ballot { n: 1, origin });
     }
 
     /// Returns all forwarded batches. For each coordinator, `winner` gives a ballot of the node to which it should send its batch.
     fn return_forwarded_batches(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         winner: impl Fn(Origin) -> Ballot,
     ) {
@@ -206,14 +206,14 @@ impl Replica {
         }
         for forwarded in handed {
             let promised = winner(forwarded.batch.proposer);
-            self.return_batch(turn, forwarded.from, forwarded.vote, promised);
+            self.return_batch(step, forwarded.from, forwarded.vote, promised);
         }
     }
 
     /// Returns a forwarded batch to its coordinator. `promised` is a ballot of the node that should propose the batch.
     pub(super) fn return_batch(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         coordinator: NodeId,
         vote: Vote,
         promised: Ballot,
@@ -223,18 +223,18 @@ impl Replica {
             ballot: Ballot::ZERO,
             promised,
         };
-        self.send(turn, coordinator, rejection);
+        self.send(step, coordinator, rejection);
     }
 
     /// Handles a batch that the owner has returned, and makes the proposer of `promised` the new owner. Returns `false` if
     /// the round does not belong to a forwarded batch.
     pub(crate) fn on_batch_returned(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         vote: &Vote,
         promised: Ballot,
     ) -> bool {
-        let (now, row) = (turn.now.monotonic, &vote.row);
+        let (now, row) = (step.now.monotonic, &vote.row);
         let coordinator = self.strong.coordinators.get_mut(row);
         let same = |batch: &OpenBatch| batch.round == vote.round;
         let Some(mut batch) = coordinator.and_then(|c| c.remove_forwarded(same)) else {
@@ -254,13 +254,13 @@ impl Replica {
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.back.push_back(batch);
         }
-        self.next_batch(turn, row);
+        self.next_batch(step, row);
         true
     }
 
     /// Forwards the row's batch to the row's owner, if there is a suitable one. Returns whether it did.
-    pub(crate) fn begin_combining(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
-        let now = turn.now.monotonic;
+    pub(crate) fn begin_combining(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
+        let now = step.now.monotonic;
         // Remove the requests that have timed out, because their clients were told that nothing was applied.
         self.prune_batch(row);
         let owner = self.strong.owners.of(row, now).map(|it| it.origin.node);
@@ -273,7 +273,7 @@ impl Replica {
         if stays || !self.is_suitable_owner(now, row, owner) {
             return false;
         }
-        let Some((batch, bytes)) = self.batch_to_forward(turn, row, open) else {
+        let Some((batch, bytes)) = self.batch_to_forward(step, row, open) else {
             return false;
         };
         let Some(peer) = self.peers.get(&owner) else {
@@ -290,8 +290,8 @@ impl Replica {
         open.round_trips = open.round_trips.saturating_add(u8::from(far));
         self.fix_batch(row);
         self.strong.owners.renew(row, owner, now + patience);
-        let round = self.next_round_within(turn, row, patience);
-        self.send_to_owner(turn, owner, self.vote(row, round), batch);
+        let round = self.next_round_within(step, row, patience);
+        self.send_to_owner(step, owner, self.vote(row, round), batch);
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             let open = coordinator.batch.take();
             debug_assert!(
@@ -303,16 +303,16 @@ impl Replica {
             let wake = coordinator.paced_until;
             self.set_timer(wake, Timer::Retry(row.clone()));
         }
-        self.next_batch(turn, row);
+        self.next_batch(step, row);
         true
     }
 
-    fn send_to_owner(&mut self, turn: &mut Turn<'_>, owner: NodeId, vote: Vote, errand: Batch) {
-        let sent = self.clock.read(turn.now);
+    fn send_to_owner(&mut self, step: &mut Step<'_>, owner: NodeId, vote: Vote, errand: Batch) {
+        let sent = self.clock.read(step.now);
         self.strong
             .late_batches
             .note_forwarded(&vote.row, sent, self.batches.row_times);
-        self.send(turn, owner, Message::Combine { vote, errand });
+        self.send(step, owner, Message::Combine { vote, errand });
     }
 
     /// The timeout for a forwarded batch. It covers the round trip to the owner, the owner's current ballot and its next ballot.
@@ -350,8 +350,8 @@ impl Replica {
     }
 
     /// Leaves a batch with the owner after a timeout, and returns whether it did. Sends the batch again if a request still waits for it.
-    pub(crate) fn resend_to_owner(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) -> bool {
-        let now = turn.now.monotonic;
+    pub(crate) fn resend_to_owner(&mut self, step: &mut Step<'_>, row: &Row, round: u64) -> bool {
+        let now = step.now.monotonic;
         let away = self.strong.coordinators.get(row).map(|it| &it.away);
         let Some(open) = away.and_then(|away| away.iter().find(|it| it.round == round)) else {
             return false;
@@ -361,7 +361,7 @@ impl Replica {
         };
         let tried = open.combiners.iter().filter(|it| **it == owner).count();
         let waits = open.jobs.iter().any(|id| self.jobs.contains_key(id));
-        let Some((batch, bytes)) = self.batch_to_forward(turn, row, open) else {
+        let Some((batch, bytes)) = self.batch_to_forward(step, row, open) else {
             return false;
         };
         let patience = self.owner_timeout(now, row, owner, bytes);
@@ -379,7 +379,7 @@ impl Replica {
             open.round_ends = now + patience;
         }
         if waits {
-            self.send_to_owner(turn, owner, self.vote(row, round), batch);
+            self.send_to_owner(step, owner, self.vote(row, round), batch);
         }
         true
     }
@@ -388,11 +388,11 @@ impl Replica {
     /// the row is damaged or the batch is too large.
     fn batch_to_forward(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         open: &OpenBatch,
     ) -> Option<(Batch, usize)> {
-        let (slot, record) = self.load_row(turn, row).ok()?;
+        let (slot, record) = self.load_row(step, row).ok()?;
         let batch = Batch {
             eventual: unreported(record, &slot),
             ..self.own_batch(row, open)
@@ -418,7 +418,7 @@ impl Replica {
     /// Queues a batch that a peer has forwarded, to be proposed with the next ballot.
     pub(crate) fn on_combine(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: Vote,
         batch: Batch,
@@ -427,8 +427,8 @@ impl Replica {
         if !honest || batch.proposer.node != from {
             return;
         }
-        if let Some(promised) = self.better_proposer(turn.now.monotonic, &vote.row, &batch) {
-            return self.return_batch(turn, from, vote, promised);
+        if let Some(promised) = self.better_proposer(step.now.monotonic, &vote.row, &batch) {
+            return self.return_batch(step, from, vote, promised);
         }
         let row = vote.row.clone();
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
@@ -437,7 +437,7 @@ impl Replica {
             vote,
             batch,
             joined: 0,
-            until: turn.now.monotonic + Duration::from_millis(HANDED_FOR_MS),
+            until: step.now.monotonic + Duration::from_millis(HANDED_FOR_MS),
         };
         let open = coordinator.batch.as_mut();
         let known = open.and_then(|open| open.known(&handed));
@@ -454,13 +454,13 @@ impl Replica {
             coordinator.handed.push(handed);
         }
         // Start proposing, even if this node has forwarded its own batch to the sender. In that case, each node proposes the other's batch.
-        self.next_batch(turn, &row);
+        self.next_batch(step, &row);
     }
 
     /// Sends a chosen value to the coordinators whose batches it contains.
     pub(crate) fn answer_forwarded_batches(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         batch: &OpenBatch,
         proposal: &BatchProposal,
@@ -470,9 +470,9 @@ impl Replica {
         }
         // Record how far each voter's store has advanced, so that this node can detect a voter that later loses its vote
         // (`replica/seen.rs`). The outcome relies on the votes that this node received, even if only other nodes log the outcome.
-        self.store_all_seen(turn);
+        self.store_all_seen(step);
         // This node is the row's owner only if it does not forward its own batches to another node.
-        let owner = self.strong.owners.of(row, turn.now.monotonic).is_none();
+        let owner = self.strong.owners.of(row, step.now.monotonic).is_none();
         let coordinator = self.strong.coordinators.get(row);
         let others = |node: NodeId| {
             let waits = coordinator.is_some_and(|c| c.has_work_except_from(node));
@@ -480,7 +480,7 @@ impl Replica {
             waits || beside || !batch.jobs.is_empty()
         };
         let is_awaited = self
-            .delay_of_claims(turn.now.monotonic, row.shard(), &proposal.value)
+            .delay_of_claims(step.now.monotonic, row.shard(), &proposal.value)
             .is_slow();
         let busy: Vec<bool> = batch
             .handed
@@ -493,7 +493,7 @@ impl Replica {
             .skip(batch.operations.len())
             .cloned();
         for (handed, busy) in batch.handed.iter().zip(busy) {
-            turn.note(Note::Combined);
+            step.note(Note::Combined);
             let count = handed.batch.operations.len();
             let combined = Combined {
                 executed: Executed {
@@ -512,20 +512,20 @@ impl Replica {
                 ballot: proposal.ballot,
                 combined,
             };
-            self.send(turn, handed.from, answer);
+            self.send(step, handed.from, answer);
         }
     }
 
     /// Handles the owner's response that a forwarded batch was chosen.
     pub(crate) fn on_combined(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: &Vote,
         ballot: Ballot,
         combined: Combined,
     ) {
-        let (now, row) = (turn.now.monotonic, &vote.row);
+        let (now, row) = (step.now.monotonic, &vote.row);
         let Combined {
             executed,
             voters,
@@ -543,7 +543,7 @@ impl Replica {
         let Some(mut batch) = coordinator.remove_forwarded(is_answered) else {
             return;
         };
-        self.accept_chosen_intents(turn, row, ballot, &executed.value);
+        self.accept_chosen_intents(step, row, ballot, &executed.value);
         if busy {
             let link = self.delay_of_claims(now, row.shard(), &executed.value);
             let owners = &mut self.strong.owners;
@@ -563,14 +563,14 @@ impl Replica {
             path: Path::Combined,
             along: None,
         });
-        self.conclude(turn, row, &batch);
-        self.next_batch(turn, row);
+        self.conclude(step, row, &batch);
+        self.next_batch(step, row);
     }
 
     /// Reclaims a forwarded batch after a timeout, to propose it here. Returns `false` if the round does not belong to a forwarded batch.
     pub(crate) fn reclaim_after_timeout(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         round: u64,
     ) -> bool {
@@ -586,12 +586,12 @@ impl Replica {
             coordinator.reclaims += 1;
             coordinator.back.push_back(batch);
         }
-        self.next_batch(turn, row);
+        self.next_batch(step, row);
         true
     }
 
     /// Reclaims a row's batches that were forwarded to the node `from`, or to any node if it is `None`.
-    pub(crate) fn reclaim_batches(&mut self, turn: &mut Turn<'_>, row: &Row, from: Option<NodeId>) {
+    pub(crate) fn reclaim_batches(&mut self, step: &mut Step<'_>, row: &Row, from: Option<NodeId>) {
         let Some(coordinator) = self.strong.coordinators.get(row) else {
             return;
         };
@@ -601,16 +601,16 @@ impl Replica {
         };
         let away = coordinator.away.iter().filter(handed);
         for round in away.map(|batch| batch.round).collect::<Vec<u64>>() {
-            self.reclaim_after_timeout(turn, row, round);
+            self.reclaim_after_timeout(step, row, round);
         }
     }
 
     /// Reclaims all batches that were forwarded to a node that has become unreachable.
-    pub(crate) fn reclaim_batches_from(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn reclaim_batches_from(&mut self, step: &mut Step<'_>, node: NodeId) {
         let some = |(_, coordinator): &(&Row, &Coordinator)| !coordinator.away.is_empty();
         let rows = self.strong.coordinators.iter().filter(some);
         for row in rows.map(|(row, _)| row.clone()).collect::<Vec<Row>>() {
-            self.reclaim_batches(turn, &row, Some(node));
+            self.reclaim_batches(step, &row, Some(node));
         }
     }
 }

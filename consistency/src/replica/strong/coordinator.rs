@@ -36,7 +36,7 @@ use crate::version::Ballot;
 
 use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::StrongState;
 use crate::replica::strong::kept::ProposalStart;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
@@ -52,16 +52,16 @@ impl StrongState {
 
 impl Replica {
     /// Begins a strong request.
-    pub(crate) fn serve_strong(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(crate) fn serve_strong(&mut self, step: &mut Step<'_>, id: JobId) {
         let Some(job) = self.jobs.get(&id) else {
             return;
         };
         let Some(row) = job.request.command.row().cloned() else {
-            let (now, shard) = (turn.now.monotonic, job.request.command.shard());
+            let (now, shard) = (step.now.monotonic, job.request.command.shard());
             // Without a quorum, the scan fails at once instead of waiting for the session's writes.
             return match self.covers_for(now, id, shard) || !self.voters_reachable(now, shard) {
-                true => self.serve_strong_range(turn, id),
-                false => self.wait_for_session(turn, id, shard),
+                true => self.serve_strong_range(step, id),
+                false => self.wait_for_session(step, id, shard),
             };
         };
         let (shard, mut seen) = (row.shard(), job.request.context.newest());
@@ -73,7 +73,7 @@ impl Replica {
             .is_some_and(|(_, level)| level != Level::Strong)
         {
             let why = "a retry must use the same consistency level as the first attempt";
-            self.refuse(turn, id, Reason::Invalid, why);
+            self.refuse(step, id, Reason::Invalid, why);
             return;
         }
         match &job.request.command {
@@ -82,46 +82,46 @@ impl Replica {
                 IntentStep::Decide { published, .. } | IntentStep::Settle { published, .. },
             ) => seen = seen.max(published.newest()),
             Command::Intent(_, IntentStep::Publish(attempt, etag)) => {
-                let is_served = self.publish_from_slot(turn, id, &row, *attempt, etag.clone());
+                let is_served = self.publish_from_slot(step, id, &row, *attempt, etag.clone());
                 if is_served {
                     return;
                 }
             }
             _ => {}
         }
-        if !self.voters_reachable(turn.now.monotonic, shard) {
-            self.refuse(turn, id, Reason::QuorumUnreachable, UNREACHABLE);
+        if !self.voters_reachable(step.now.monotonic, shard) {
+            self.refuse(step, id, Reason::QuorumUnreachable, UNREACHABLE);
             return;
         }
-        if !self.covers_for(turn.now.monotonic, id, shard) {
-            self.wait_for_session(turn, id, shard);
+        if !self.covers_for(step.now.monotonic, id, shard) {
+            self.wait_for_session(step, id, shard);
             return;
         }
         if let Err(refusal) = self.advance_clock(seen) {
-            self.finish(turn, id, Err(refusal));
+            self.finish(step, id, Err(refusal));
             return;
         }
-        self.withhold_lost_dependencies(turn.now.monotonic, id);
+        self.withhold_lost_dependencies(step.now.monotonic, id);
         self.start_lifetimes(id);
         #[cfg(feature = "mutants")]
-        if self.rules.broken(Mutant::CasFalseFromCache) && self.cas_false_from_cache(turn, id, &row)
+        if self.rules.broken(Mutant::CasFalseFromCache) && self.cas_false_from_cache(step, id, &row)
         {
             return;
         }
         if only_queries {
-            self.begin_read(turn, id, row);
-        } else if !self.defer_finish(turn, id, &row) {
-            self.enqueue(turn, id, row);
+            self.begin_read(step, id, row);
+        } else if !self.defer_finish(step, id, &row) {
+            self.enqueue(step, id, row);
         }
     }
 
     /// Adds an operation to its row's queue. Rejects it if this region could not log the outcome, or if the queue is full.
-    pub(crate) fn enqueue(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row) {
-        if !self.region_reachable(turn.now.monotonic, row.shard()) {
-            self.refuse(turn, id, Reason::QuorumUnreachable, REGION_GONE);
+    pub(crate) fn enqueue(&mut self, step: &mut Step<'_>, id: JobId, row: Row) {
+        if !self.region_reachable(step.now.monotonic, row.shard()) {
+            self.refuse(step, id, Reason::QuorumUnreachable, REGION_GONE);
             return;
         }
-        self.plan_claim(turn.now.monotonic, id, &row);
+        self.plan_claim(step.now.monotonic, id, &row);
         let jobs = &self.jobs;
         let coordinator = self.strong.coordinators.entry(row.clone()).or_default();
         if coordinator.queue.len() >= self.batches.caps.row_queue {
@@ -130,17 +130,17 @@ impl Replica {
         }
         if coordinator.queue.len() >= self.batches.caps.row_queue {
             let why = "too many strong operations are queued for this key; retry later";
-            self.refuse(turn, id, Reason::Overloaded, why);
+            self.refuse(step, id, Reason::Overloaded, why);
             return;
         }
         coordinator.queue.extend(self.strong.deferred.remove(&row));
         coordinator.queue.push_back(id);
-        self.next_batch(turn, &row);
+        self.next_batch(step, &row);
     }
 
     /// Starts the row's next batch. A batch that came back from the owner goes before a new one.
-    fn begin_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let number = self.clock.tick(turn.now).0;
+    fn begin_batch(&mut self, step: &mut Step<'_>, row: &Row) {
+        let number = self.clock.tick(step.now).0;
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -151,7 +151,7 @@ impl Replica {
         coordinator.attempts = 0;
         if let Some(back) = coordinator.back.pop_front() {
             coordinator.batch = Some(back);
-            self.begin_attempt(turn, row);
+            self.begin_attempt(step, row);
             return;
         }
         coordinator.begun += 1;
@@ -171,7 +171,7 @@ impl Replica {
             round_trips: 0,
             phase: BatchPhase::Paused,
         });
-        self.begin_attempt(turn, row);
+        self.begin_attempt(step, row);
     }
 
     /// Adds the batches that other coordinators have forwarded to this node to the current batch. Also adds queued operations, unless the
@@ -250,32 +250,32 @@ impl Replica {
     }
 
     /// Starts an attempt to get the row's batch chosen, on the first path that applies.
-    pub(crate) fn begin_attempt(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn begin_attempt(&mut self, step: &mut Step<'_>, row: &Row) {
         self.fill_batch(row);
-        self.drop_abandoned(turn.now.monotonic, row);
+        self.drop_abandoned(step.now.monotonic, row);
         let waits = |batch: &OpenBatch| !(batch.handed.is_empty() && batch.jobs.is_empty());
         if !self.open_batch(row).is_some_and(waits) {
-            self.close_batch(turn, row);
+            self.close_batch(step, row);
             return;
         }
-        let begun = self.begin_combining(turn, row)
-            || self.begin_with_reserved_ballot(turn, row)
-            || self.begin_delegation(turn, row);
+        let begun = self.begin_combining(step, row)
+            || self.begin_with_reserved_ballot(step, row)
+            || self.begin_delegation(step, row);
         if begun {
             return;
         }
-        let ballot = self.fresh_ballot(turn);
-        let round = self.next_round_for(turn, row);
+        let ballot = self.fresh_ballot(step);
+        let round = self.next_round_for(step, row);
         if let Some(batch) = self.open_batch_mut(row) {
             batch.phase = BatchPhase::Prepare(Attempt::new(ballot));
             batch.round_trips = batch.round_trips.saturating_add(1);
         }
         let vote = self.vote(row, round);
-        self.send_to_voters(turn, row.shard(), &Message::Prepare { vote, ballot });
+        self.send_to_voters(step, row.shard(), &Message::Prepare { vote, ballot });
     }
 
     /// Ends a finished or abandoned batch, and starts the next one if there is any.
-    fn close_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    fn close_batch(&mut self, step: &mut Step<'_>, row: &Row) {
         let batch = self
             .strong
             .coordinators
@@ -284,19 +284,19 @@ impl Replica {
         if let Some(batch) = batch {
             self.end_attempt(row, batch.round, batch.round_ends);
         }
-        self.next_batch(turn, row);
+        self.next_batch(step, row);
     }
 
     /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is already running, for example
     /// because a resumed request has started it.
-    pub(crate) fn next_batch(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let now = turn.now.monotonic;
+    pub(crate) fn next_batch(&mut self, step: &mut Step<'_>, row: &Row) {
+        let now = step.now.monotonic;
         let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
         let Some(coordinator) = free else {
             return;
         };
         if coordinator.has_pending_work() {
-            self.begin_batch(turn, row);
+            self.begin_batch(step, row);
         } else if coordinator.away.is_empty() {
             self.strong.coordinators.remove(row);
         }
@@ -311,28 +311,28 @@ impl Replica {
     }
 
     /// Starts a new round for the row's batch, with the default timeout.
-    fn next_round_for(&mut self, turn: &Turn<'_>, row: &Row) -> u64 {
+    fn next_round_for(&mut self, step: &Step<'_>, row: &Row) -> u64 {
         let attempts = self.strong.coordinators.get(row).map_or(0, |c| c.attempts);
-        let patience = self.attempt_timeout(turn.now.monotonic, row.shard(), attempts);
-        self.next_round_within(turn, row, patience)
+        let patience = self.attempt_timeout(step.now.monotonic, row.shard(), attempts);
+        self.next_round_within(step, row, patience)
     }
 
     /// Starts a new round for the row's batch, with the timeout `patience`.
     pub(crate) fn next_round_within(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         patience: Duration,
     ) -> u64 {
         let round = self.fresh_round();
         self.set_timer(
-            turn.now.monotonic + patience,
+            step.now.monotonic + patience,
             Timer::Attempt(row.clone(), round),
         );
         self.strong.proposals.insert(round, row.clone());
         if let Some(batch) = self.open_batch_mut(row) {
             let old = std::mem::replace(&mut batch.round, round);
-            let ends = std::mem::replace(&mut batch.round_ends, turn.now.monotonic + patience);
+            let ends = std::mem::replace(&mut batch.round_ends, step.now.monotonic + patience);
             self.end_attempt(row, old, ends);
         }
         round
@@ -359,46 +359,46 @@ impl Replica {
     /// Sends a request to every voter of a shard, including this node.
     pub(crate) fn send_to_voters(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         message: &Message,
     ) {
         let held = self.shards.get(&shard);
         let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
         for node in voters {
-            self.send_to_voter(turn, node, message.clone());
+            self.send_to_voter(step, node, message.clone());
         }
     }
 
     /// Like [`Replica::send_to_voters`], but sends only one message to each other region. Its receiver, the *relay*, passes it on within
     /// that region.
-    fn send_to_voting_regions(&mut self, turn: &mut Turn<'_>, shard: ShardId, message: &Message) {
+    fn send_to_voting_regions(&mut self, step: &mut Step<'_>, shard: ShardId, message: &Message) {
         let held = self.shards.get(&shard);
         let regions = held.map(|held| held.voters().regions().clone());
         for (region, nodes) in regions.into_iter().flatten() {
             if region == self.me.region {
                 for node in nodes {
-                    self.send_to_voter(turn, node, message.clone());
+                    self.send_to_voter(step, node, message.clone());
                 }
             } else {
                 let receivers = nodes.into_iter().map(|node| Receiver { node, place: None });
-                self.send_to_region(turn, receivers.collect(), message);
+                self.send_to_region(step, receivers.collect(), message);
             }
         }
     }
 
-    pub(crate) fn send_to_voter(&mut self, turn: &mut Turn<'_>, node: NodeId, message: Message) {
+    pub(crate) fn send_to_voter(&mut self, step: &mut Step<'_>, node: NodeId, message: Message) {
         match node == self.me.node {
             // This node votes in the current step, and the vote counts once it is durable.
-            true => self.on_vote_message(turn, node, message),
-            false => self.send(turn, node, message),
+            true => self.on_vote_message(step, node, message),
+            false => self.send(step, node, message),
         }
     }
 
     /// Counts a promise, and proposes a value once a quorum has promised.
     pub(crate) fn on_promised(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: &Vote,
         ballot: Ballot,
@@ -430,24 +430,24 @@ impl Replica {
             next: ballot.following(),
             path: Path::Prepared,
         };
-        self.propose(turn, &row, opening, base);
+        self.propose(step, &row, opening, base);
     }
 
     /// Applies the batch to `base`, the row's current value, and asks the voters to accept the result and to promise the next ballot.
     pub(crate) fn propose(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         opening: ProposalStart,
         mut base: crate::register::Base,
     ) {
-        if !self.may_propose(turn, row) {
+        if !self.may_propose(step, row) {
             return;
         }
         let ProposalStart { ballot, next, path } = opening;
         let blind = path == Path::Repeated && self.rules.broken(Mutant::KeptWithoutView);
-        if !blind && let Err(damage) = self.absorb_own(turn, row, &mut base) {
-            self.refuse_damaged(turn, row, damage);
+        if !blind && let Err(damage) = self.absorb_own(step, row, &mut base) {
+            self.refuse_damaged(step, row, damage);
             return;
         }
         if base.absorbed {
@@ -457,17 +457,17 @@ impl Replica {
         self.prune_batch(row);
         let batches = self.batches(row);
         if batches.is_empty() {
-            self.close_batch(turn, row);
+            self.close_batch(step, row);
             return;
         }
         base.absorb_batches(&batches, self.rules);
-        let place = self.place(turn, row, ballot);
+        let place = self.place(step, row, ballot);
         #[cfg(feature = "mutants")]
         let mutation = self.proposal_mutation(row, &base, place);
         let Some(batch) = self.open_batch_mut(row) else {
             return;
         };
-        note_batches(turn, &base.value, &batches);
+        note_batches(step, &base.value, &batches);
         let absorbed = base.absorbed;
         let (value, outcomes) = base.apply_batches(&batches, place);
         batch.phase = BatchPhase::Accept(BatchProposal {
@@ -482,15 +482,15 @@ impl Replica {
         });
         batch.round_trips = batch.round_trips.saturating_add(1);
         #[cfg(feature = "mutants")]
-        if self.apply_proposal_mutation(turn, row, &mutation) {
+        if self.apply_proposal_mutation(step, row, &mutation) {
             return;
         }
         self.fix_batch(row);
-        let round = self.next_round_for(turn, row);
+        let round = self.next_round_for(step, row);
         let vote = self.vote(row, round);
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::CombinedBeforeChosen) {
-            self.answer_forwarded_batches_early(turn, row);
+            self.answer_forwarded_batches_early(step, row);
         }
         let accept = Message::Accept {
             vote,
@@ -498,21 +498,21 @@ impl Replica {
             value,
             next: Some(next),
         };
-        self.send_accept_request(turn, row, &accept);
+        self.send_accept_request(step, row, &accept);
         #[cfg(feature = "mutants")]
-        self.send_second_proposal(turn, row, accept, mutation);
+        self.send_second_proposal(step, row, accept, mutation);
     }
 
-    pub(super) fn send_accept_request(&mut self, turn: &mut Turn<'_>, row: &Row, accept: &Message) {
+    pub(super) fn send_accept_request(&mut self, step: &mut Step<'_>, row: &Row, accept: &Message) {
         let tried = self
             .strong
             .coordinators
             .get(row)
             .is_some_and(|c| c.attempts > 0);
         match tried {
-            false => self.send_to_voting_regions(turn, row.shard(), accept),
+            false => self.send_to_voting_regions(step, row.shard(), accept),
             // A relay may have failed, so later attempts contact each voter directly.
-            true => self.send_to_voters(turn, row.shard(), accept),
+            true => self.send_to_voters(step, row.shard(), accept),
         }
     }
 
@@ -520,22 +520,22 @@ impl Replica {
     /// be part of the quorum.
     fn absorb_own(
         &self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         base: &mut crate::register::Base,
     ) -> Result<(), Damaged> {
-        if let Some(own) = self.own_eventual(turn, row)? {
+        if let Some(own) = self.own_eventual(step, row)? {
             base.absorb(&own, self.rules);
         }
         if base.absorbed {
-            turn.note(Note::Absorbed);
+            step.note(Note::Absorbed);
         }
         Ok(())
     }
 
     /// The row's state from the log entries that this node has applied, including eventual writes. A session may depend on that state.
-    fn own_eventual(&self, turn: &Turn<'_>, row: &Row) -> Result<Option<Eventual>, Damaged> {
-        let record = self.read_for_reply(turn, row)?;
+    fn own_eventual(&self, step: &Step<'_>, row: &Row) -> Result<Option<Eventual>, Damaged> {
+        let record = self.read_for_reply(step, row)?;
         Ok(record.map(|record| Eventual {
             context: record.context(),
             state: record.state,
@@ -570,11 +570,11 @@ impl Replica {
     }
 
     /// The parameters for applying batches to a row under this ballot.
-    pub(crate) fn place(&mut self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> Place {
+    pub(crate) fn place(&mut self, step: &Step<'_>, row: &Row, ballot: Ballot) -> Place {
         let value_type = self.topology.holds(row);
         Place {
             ballot,
-            hlc: self.clock.tick(turn.now),
+            hlc: self.clock.tick(step.now),
             value_type: value_type.unwrap_or(ValueType::Register),
             floor: self.watermark_of(row.shard()),
             dedup_sessions: self.batches.caps.strong_sessions,
@@ -586,7 +586,7 @@ impl Replica {
     /// Counts an acceptance of this coordinator's proposal.
     pub(crate) fn on_proposal_accepted(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         row: &Row,
         ballot: Ballot,
@@ -612,12 +612,12 @@ impl Replica {
             super::mutants::count_remote_region(&mut proposal.votes, voters, from, self.me.region);
         }
         if proposal.votes.reached(voters) {
-            self.on_chosen(turn, row);
+            self.on_chosen(step, row);
         }
     }
 
     /// Completes a batch whose value is chosen, and starts the next batch.
-    pub(crate) fn on_chosen(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn on_chosen(&mut self, step: &mut Step<'_>, row: &Row) {
         let Some(batch) = self
             .strong
             .coordinators
@@ -637,44 +637,44 @@ impl Replica {
             } || self.rules.has_mutant(),
             "a value is chosen only when a quorum has accepted it"
         );
-        self.keep_ballot(turn.now.monotonic, row, &batch);
-        self.conclude(turn, row, &batch);
-        self.next_batch(turn, row);
+        self.keep_ballot(step.now.monotonic, row, &batch);
+        self.conclude(step, row, &batch);
+        self.next_batch(step, row);
     }
 
     /// Logs the value of a chosen batch, and replies once the entry is durable.
-    pub(crate) fn conclude(&mut self, turn: &mut Turn<'_>, row: &Row, batch: &OpenBatch) {
+    pub(crate) fn conclude(&mut self, step: &mut Step<'_>, row: &Row, batch: &OpenBatch) {
         if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
             coordinator.reclaims = 0;
         }
         self.end_attempt(row, batch.round, batch.round_ends);
         if let BatchPhase::Accept(proposal) = &batch.phase {
             self.strong.settling.note_chosen(row, proposal.ballot);
-            self.answer_batch(turn, row, batch, proposal);
-            self.answer_forwarded_batches(turn, row, batch, proposal);
+            self.answer_batch(step, row, batch, proposal);
+            self.answer_forwarded_batches(step, row, batch, proposal);
             #[cfg(feature = "mutants")]
             if self.rules.broken(Mutant::ViewJoinedAtCommit) {
-                self.broadcast_chosen(turn, row, proposal);
+                self.broadcast_chosen(step, row, proposal);
             }
         }
     }
 
     /// Handles the rejection of a proposal by an acceptor that has promised a higher ballot. Forwards the batch to that
     /// ballot's proposer, or retries with a new ballot, usually after a backoff.
-    pub(crate) fn on_proposal_refused(&mut self, turn: &mut Turn<'_>, row: &Row, promised: Ballot) {
-        turn.note(Note::Nacked);
+    pub(crate) fn on_proposal_refused(&mut self, step: &mut Step<'_>, row: &Row, promised: Ballot) {
+        step.note(Note::Nacked);
         // Ballots are clock values, so this puts the next ballot above the competing one.
         let _ = self.clock.adopt(Hlc(promised.n));
-        if self.yields(turn, row, promised) && self.begin_combining(turn, row) {
+        if self.yields(step, row, promised) && self.begin_combining(step, row) {
             return;
         }
         let idle = |batch: &OpenBatch| batch.jobs.is_empty() && batch.handed.is_empty();
         if self.open_batch(row).is_some_and(idle) {
-            self.close_batch(turn, row);
+            self.close_batch(step, row);
             return;
         }
-        let round_trip = self.quorum_round_trip(turn.now.monotonic, row.shard());
-        let skips_backoff = self.skips_backoff(turn.now.monotonic, row, promised);
+        let round_trip = self.quorum_round_trip(step.now.monotonic, row.shard());
+        let skips_backoff = self.skips_backoff(step.now.monotonic, row, promised);
         let Some(coordinator) = self.strong.coordinators.get_mut(row) else {
             return;
         };
@@ -684,7 +684,7 @@ impl Replica {
         batch.refused = true;
         if skips_backoff {
             coordinator.attempts += 1;
-            self.begin_attempt(turn, row);
+            self.begin_attempt(step, row);
             return;
         }
         batch.phase = BatchPhase::Paused;
@@ -695,42 +695,42 @@ impl Replica {
         let pause = round_trip.max(Duration::from_millis(1)) * 2u32.pow(doublings);
         let pause = pause.min(Duration::from_millis(BACKOFF_MS_MAX));
         let pause = self.random.jitter(pause);
-        self.set_timer(turn.now.monotonic + pause, Timer::Retry(row.clone()));
+        self.set_timer(step.now.monotonic + pause, Timer::Retry(row.clone()));
     }
 
     /// Resumes a row's coordinator after a pause.
-    pub(crate) fn on_retry_timer(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(crate) fn on_retry_timer(&mut self, step: &mut Step<'_>, row: &Row) {
         let paused = self
             .open_batch_mut(row)
             .is_some_and(|batch| matches!(batch.phase, BatchPhase::Paused));
         match paused {
-            true => self.begin_attempt(turn, row),
-            false => self.next_batch(turn, row),
+            true => self.begin_attempt(step, row),
+            false => self.next_batch(step, row),
         }
     }
 
     /// Handles the timeout of a round, usually by starting an attempt with a new ballot.
-    pub(crate) fn on_attempt_timer(&mut self, turn: &mut Turn<'_>, row: &Row, round: u64) {
-        if self.resend_to_owner(turn, row, round) || self.reclaim_after_timeout(turn, row, round) {
+    pub(crate) fn on_attempt_timer(&mut self, step: &mut Step<'_>, row: &Row, round: u64) {
+        if self.resend_to_owner(step, row, round) || self.reclaim_after_timeout(step, row, round) {
             return;
         }
         if self.strong.proposals.contains_key(&round)
-            && !self.extend_delegation(turn.now.monotonic, row, round)
+            && !self.extend_delegation(step.now.monotonic, row, round)
         {
-            self.note_delegation_timeout(turn, row);
+            self.note_delegation_timeout(step, row);
             let accepting = |batch: &OpenBatch| matches!(batch.phase, BatchPhase::Accept(_));
             if self.open_batch(row).is_some_and(accepting) {
-                self.avoid_relays(turn);
+                self.avoid_relays(step);
             }
             if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
                 coordinator.attempts += 1;
             }
-            self.begin_attempt(turn, row);
+            self.begin_attempt(step, row);
         }
     }
 
     /// Restarts the proposals in a shard with new ballots, after the shard's voters have changed or one of them has recovered lost votes.
-    pub(crate) fn restart_proposals(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn restart_proposals(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let rows: Vec<Row> = self
             .strong
             .coordinators
@@ -739,8 +739,8 @@ impl Replica {
             .cloned()
             .collect();
         for row in rows {
-            self.reclaim_batches(turn, &row, None);
-            self.begin_attempt(turn, &row);
+            self.reclaim_batches(step, &row, None);
+            self.begin_attempt(step, &row);
         }
     }
 
@@ -826,11 +826,11 @@ pub(super) fn operation_of(
 }
 
 /// Reports the rare code paths that a proposal takes: a deduplicated retry, or several operations in one batch.
-fn note_batches(turn: &mut Turn<'_>, base: &StrongValue, batches: &[Batch]) {
+fn note_batches(step: &mut Step<'_>, base: &StrongValue, batches: &[Batch]) {
     if recalls_any(base, batches) {
-        turn.note(Note::RequestRecalled);
+        step.note(Note::RequestRecalled);
     }
     if batches.iter().any(|batch| batch.operations.len() > 1) {
-        turn.note(Note::OperationsShared);
+        step.note(Note::OperationsShared);
     }
 }

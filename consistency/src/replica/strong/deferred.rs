@@ -5,14 +5,14 @@
 
 use crate::key::Row;
 use crate::replica::pending::JobId;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::transaction::{IntentStep, TransactionId};
 use crate::unstable::Command;
 
 impl Replica {
     /// Defers a job if it is such a finish, and returns whether it did.
-    pub(super) fn defer_finish(&mut self, turn: &mut Turn<'_>, job: JobId, row: &Row) -> bool {
+    pub(super) fn defer_finish(&mut self, step: &mut Step<'_>, job: JobId, row: &Row) -> bool {
         let Some(Command::Intent(
             _,
             IntentStep::Finish {
@@ -25,9 +25,9 @@ impl Replica {
         let Some(until) = self.strong.intents.finish_by_if_contended(row, *id) else {
             return false;
         };
-        if turn.now.monotonic >= until
+        if step.now.monotonic >= until
             || self.strong.deferred.contains_key(row)
-            || !self.is_harmless(turn, row, *id)
+            || !self.is_harmless(step, row, *id)
         {
             return false;
         }
@@ -37,8 +37,8 @@ impl Replica {
     }
 
     /// Whether an intent can stay without delaying other requests. A damaged record is left to the proposal.
-    fn is_harmless(&self, turn: &Turn<'_>, row: &Row, id: TransactionId) -> bool {
-        let accepted = self.load_accepted(turn, row).ok().flatten();
+    fn is_harmless(&self, step: &Step<'_>, row: &Row, id: TransactionId) -> bool {
+        let accepted = self.load_accepted(step, row).ok().flatten();
         !self.topology.is_regional(row.shard().keyspace)
             && accepted.is_some_and(|it| it.value.can_keep_committed(id))
     }

@@ -36,7 +36,7 @@ use crate::request::Path;
 use crate::unstable::{Batch, Delegate, Delegated, Message, Taken, take_delegated};
 use crate::version::Ballot;
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal};
 use crate::replica::{Replica, Timer};
@@ -123,8 +123,8 @@ impl Replica {
     }
 
     /// Delegates the row's batch if a suitable route exists. Returns whether it did.
-    pub(crate) fn begin_delegation(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
-        let routes = self.routes(turn.now.monotonic, row.shard());
+    pub(crate) fn begin_delegation(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
+        let routes = self.routes(step.now.monotonic, row.shard());
         let Some(batch) = self.open_batch(row) else {
             return false;
         };
@@ -136,8 +136,8 @@ impl Replica {
         else {
             return false;
         };
-        let ballot = self.ballot_to_delegate(turn, row);
-        let Some((promise, batches)) = self.prepare_delegation(turn, row, ballot) else {
+        let ballot = self.ballot_to_delegate(step, row);
+        let Some((promise, batches)) = self.prepare_delegation(step, row, ballot) else {
             return false;
         };
         let Some(batch) = self.open_batch_mut(row) else {
@@ -147,8 +147,8 @@ impl Replica {
         batch.phase = BatchPhase::Delegate(ballot, route.clone());
         batch.round_trips = batch.round_trips.saturating_add(1);
         self.fix_batch(row);
-        let patience = self.delegation_timeout(turn.now.monotonic, &route);
-        let round = self.next_round_within(turn, row, patience);
+        let patience = self.delegation_timeout(step.now.monotonic, &route);
+        let round = self.next_round_within(step, row, patience);
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
@@ -163,7 +163,7 @@ impl Replica {
         for route in routes.iter().filter(|it| all || it.region == route.region) {
             let ahead = route.nodes.clone();
             self.send_along_route(
-                turn,
+                step,
                 Delegate {
                     ahead,
                     ..message.clone()
@@ -198,7 +198,7 @@ impl Replica {
     }
 
     /// Returns a new ballot. With the deliberate bug `DelegationReusesBallot`, returns the ballot of the previous delegation instead.
-    fn ballot_to_delegate(&mut self, turn: &Turn<'_>, row: &Row) -> Ballot {
+    fn ballot_to_delegate(&mut self, step: &Step<'_>, row: &Row) -> Ballot {
         if self.rules.broken(Mutant::DelegationReusesBallot)
             && let Some(ballot) = self
                 .open_batch(row)
@@ -206,18 +206,18 @@ impl Replica {
         {
             return ballot;
         }
-        self.fresh_ballot(turn)
+        self.fresh_ballot(step)
     }
 
     /// Writes this node's promise, and returns it with the batches to delegate. Returns `None` if the ballot is not above the current
     /// promise, if the row is damaged, or if the message would be too large. The caller then uses the two ordinary phases.
     fn prepare_delegation(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
     ) -> Option<(Promise, Vec<Batch>)> {
-        let (mut slot, record) = self.load_row(turn, row).ok()?;
+        let (mut slot, record) = self.load_row(step, row).ok()?;
         let batches = self.batches(row);
         let eventual = record.as_ref().map_or(0, |record| bytes_of(&record.state));
         let value = slot.value.as_ref().map_or(0, |it| it.estimated_bytes());
@@ -235,12 +235,12 @@ impl Replica {
             self.promise_in_memory(row, ballot);
             return Some((promise, batches));
         }
-        turn.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
+        step.store(Family::Slot, layout::slot(row, layout::PROMISED), &ballot);
         Some((promise, batches))
     }
 
     /// Adds this node's promise to a delegated batch. Executes the batch if that completes a quorum, and otherwise forwards it.
-    pub(crate) fn on_delegate(&mut self, turn: &mut Turn<'_>, from: NodeId, delegation: Delegate) {
+    pub(crate) fn on_delegate(&mut self, step: &mut Step<'_>, from: NodeId, delegation: Delegate) {
         let short = |batch: &Batch| batch.operations.len() <= GROUP_OPERATIONS_MAX;
         if delegation.errands.len() > HANDED_MAX + 1 || !delegation.errands.iter().all(short) {
             // A correct coordinator never sends this many batches or operations.
@@ -253,10 +253,10 @@ impl Replica {
             // promise. If the sender has only just begun to vote, the ordinary phases will ask it again.
             return;
         }
-        let (mut slot, record) = match self.load_row(turn, &delegation.vote.row) {
+        let (mut slot, record) = match self.load_row(step, &delegation.vote.row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
@@ -264,7 +264,7 @@ impl Replica {
             return;
         };
         let voters = held.voters().clone();
-        let place = self.place(turn, &delegation.vote.row, delegation.ballot);
+        let place = self.place(step, &delegation.vote.row, delegation.ballot);
         let own = (self.me.node, promise_of(slot.clone(), record));
         let back = delegation.promises.by.clone();
         match take_delegated(
@@ -275,14 +275,14 @@ impl Replica {
             &delegation.errands,
             place,
         ) {
-            Err(nack) => self.refuse_delegate(turn, delegation.vote, delegation.ballot, nack),
+            Err(nack) => self.refuse_delegate(step, delegation.vote, delegation.ballot, nack),
             Ok(Taken::Promised(promises)) => {
-                self.store_promise(turn, &delegation.vote.row, delegation.ballot);
+                self.store_promise(step, &delegation.vote.row, delegation.ballot);
                 // Record how far the sender's store has advanced, so that this node notices if the sender restarts with an old copy of its
                 // store. The record is durable before this node sends its acceptance.
-                self.store_seen_of(turn, from);
+                self.store_seen_of(step, from);
                 self.send_along_route(
-                    turn,
+                    step,
                     Delegate {
                         promises,
                         ..delegation
@@ -298,71 +298,71 @@ impl Replica {
                     accepted: Vec::new(),
                     back,
                 };
-                self.return_along_route(turn, from, slot, made);
+                self.return_along_route(step, from, slot, made);
             }
         }
     }
 
     /// Sends a batch to the next replica on its route. Drops the batch if the route ends before it reaches a quorum,
     /// which cannot happen with a correct coordinator.
-    fn send_along_route(&mut self, turn: &mut Turn<'_>, mut delegation: Delegate) {
+    fn send_along_route(&mut self, step: &mut Step<'_>, mut delegation: Delegate) {
         if !delegation.ahead.is_empty() {
             let next = delegation.ahead.remove(0);
-            self.send(turn, next, Message::Delegate(delegation));
+            self.send(step, next, Message::Delegate(delegation));
         }
     }
 
     /// Reports a higher promised ballot to the proposer.
-    fn refuse_delegate(&mut self, turn: &mut Turn<'_>, vote: Vote, ballot: Ballot, nack: Nack) {
+    fn refuse_delegate(&mut self, step: &mut Step<'_>, vote: Vote, ballot: Ballot, nack: Nack) {
         let refusal = Message::Nack {
             vote,
             ballot,
             promised: nack.promised,
         };
-        self.send(turn, ballot.origin.node, refusal);
+        self.send(step, ballot.origin.node, refusal);
     }
 
     /// Accepts the result of a delegated batch that this node has promised, on its way back to the proposer.
     pub(crate) fn on_delegated_back(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         delegation: Delegated,
     ) {
-        let mut slot = match self.load_slot(turn, &delegation.vote.row) {
+        let mut slot = match self.load_slot(step, &delegation.vote.row) {
             Ok(slot) => slot,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
         match slot.accept(delegation.ballot, &delegation.executed.value, self.rules) {
-            Ok(_) => self.return_along_route(turn, from, slot, delegation),
-            Err(nack) => self.refuse_delegate(turn, delegation.vote, delegation.ballot, nack),
+            Ok(_) => self.return_along_route(step, from, slot, delegation),
+            Err(nack) => self.refuse_delegate(step, delegation.vote, delegation.ballot, nack),
         }
     }
 
     /// Stores the accepted value, and sends it to the next replica on the way back.
     fn return_along_route(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         mut slot: Slot,
         mut delegation: Delegated,
     ) {
         let row = &delegation.vote.row;
-        self.store_accepted(turn, row, delegation.ballot, &delegation.executed.value);
-        let promised = |next: &Ballot| self.promise_along(turn, row, &mut slot, *next);
+        self.store_accepted(step, row, delegation.ballot, &delegation.executed.value);
+        let promised = |next: &Ballot| self.promise_along(step, row, &mut slot, *next);
         delegation.next = delegation.next.filter(promised);
-        self.store_seen_of(turn, from);
+        self.store_seen_of(step, from);
         delegation.accepted.push(self.me.node);
         if let Some(next) = delegation.back.pop() {
-            self.send(turn, next, Message::Delegated(delegation));
+            self.send(step, next, Message::Delegated(delegation));
         }
     }
 
     /// Handles the result of a delegation, which all other replicas on the route have accepted. This node's vote completes the quorum.
-    pub(crate) fn on_delegated(&mut self, turn: &mut Turn<'_>, made: Delegated) {
+    pub(crate) fn on_delegated(&mut self, step: &mut Step<'_>, made: Delegated) {
         let (row, ballot) = (&made.vote.row, made.ballot);
         let delegated = self
             .open_batch(row)
@@ -373,10 +373,10 @@ impl Replica {
         if !self.may_delegate() {
             // This node has stopped voting, so it cannot complete the quorum. Start a new attempt, in which the other voters can still
             // choose a value.
-            self.begin_attempt(turn, row);
+            self.begin_attempt(step, row);
             return;
         }
-        let outdated = self.note_delegation_result(turn.now.monotonic, row, &made.executed.value);
+        let outdated = self.note_delegation_result(step.now.monotonic, row, &made.executed.value);
         let Some(batch) = self.open_batch_mut(row) else {
             return;
         };
@@ -399,13 +399,13 @@ impl Replica {
             (shared, Note::OperationsShared),
         ];
         for (_, note) in paths.into_iter().filter(|(taken, _)| *taken) {
-            turn.note(note);
+            step.note(note);
         }
         if self.rules.broken(Mutant::DelegateDecides) {
-            self.on_chosen(turn, row);
+            self.on_chosen(step, row);
             return;
         }
-        self.accept_delegated(turn, row, ballot, made.next, &value);
+        self.accept_delegated(step, row, ballot, made.next, &value);
         // A ballot has only one value, so this is as safe as the write-back of a read. The responses are ignored.
         for node in outdated {
             let accept = Message::Accept {
@@ -414,7 +414,7 @@ impl Replica {
                 value: value.clone(),
                 next: None,
             };
-            self.send(turn, node, accept);
+            self.send(step, node, accept);
         }
     }
 
@@ -455,28 +455,28 @@ impl Replica {
     /// Accepts the result of this node's delegation, and counts that vote in the same step.
     fn accept_delegated(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         next: Option<Ballot>,
         value: &Arc<StrongValue>,
     ) {
-        let mut slot = match self.load_slot(turn, row) {
+        let mut slot = match self.load_slot(step, row) {
             Ok(slot) => slot,
             Err(damage) => {
-                self.refuse_damaged(turn, row, damage);
+                self.refuse_damaged(step, row, damage);
                 return;
             }
         };
         match slot.accept(ballot, value, self.rules) {
             Ok(_) => {
-                turn.note(Note::Delegated);
-                self.store_accepted(turn, row, ballot, value);
-                let along = next.is_some_and(|next| self.promise_along(turn, row, &mut slot, next));
-                turn.count_own_vote();
-                self.on_proposal_accepted(turn, self.me.node, row, ballot, along);
+                step.note(Note::Delegated);
+                self.store_accepted(step, row, ballot, value);
+                let along = next.is_some_and(|next| self.promise_along(step, row, &mut slot, next));
+                step.count_own_vote();
+                self.on_proposal_accepted(step, self.me.node, row, ballot, along);
             }
-            Err(nack) => self.on_proposal_refused(turn, row, nack.promised),
+            Err(nack) => self.on_proposal_refused(step, row, nack.promised),
         }
     }
 
@@ -493,8 +493,8 @@ impl Replica {
     }
 
     /// Counts a timeout against every node on the route, if the row's batch was delegated.
-    pub(crate) fn note_delegation_timeout(&mut self, turn: &mut Turn<'_>, row: &Row) {
-        let now = turn.now.monotonic;
+    pub(crate) fn note_delegation_timeout(&mut self, step: &mut Step<'_>, row: &Row) {
+        let now = step.now.monotonic;
         let Some(BatchPhase::Delegate(ballot, route)) = self.open_batch(row).map(|it| &it.phase)
         else {
             return;
@@ -505,7 +505,7 @@ impl Replica {
         for node in route.nodes {
             let peer = self.peers.get_mut(&node);
             if peer.is_some_and(|peer| peer.miss(now)) {
-                turn.note(Note::DelegateShunned);
+                step.note(Note::DelegateShunned);
             }
         }
     }

@@ -1,10 +1,9 @@
 //! Finds the newest write that each message of the strong register depends on, so that the message need not wait for later writes.
 //!
 //! The *strong register* is the Paxos protocol that runs the strong operations on a row. The *store sequence* is a counter that increases
-//! as the node writes. After each *step*, the handling of one event, the store sequence of the write that a message depends on goes into
-//! the message's envelope. The process that hosts the replica may send the message as soon as that write is durable and the *sequence
-//! file*, the file that records the store sequence, has reached it ([`Envelope::may_leave_early`]). A *clock bound* is a stored upper bound
-//! of the node's clock.
+//! as the node writes. After each step, the store sequence of the write that a message depends on goes into the message's envelope. The
+//! process that hosts the replica may send the message as soon as that write is durable and the *sequence file*, the file that records the
+//! store sequence, has reached it ([`Envelope::may_leave_early`]). A *clock bound* is a stored upper bound of the node's clock.
 //!
 //! | Message | Depends on |
 //! | --- | --- |
@@ -32,7 +31,7 @@ use crate::unstable::{Capability, Effect, Envelope, Message};
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::StrongState;
 
 /// The size of the table of recent writes. It is several times the number of rows that a busy node writes between two syncs of its
@@ -137,7 +136,7 @@ impl Dependencies {
     }
 
     /// Records the writes of a step, and sets the store sequence of its messages.
-    fn stamp(&mut self, effects: &mut [Effect], step: Step) {
+    fn stamp(&mut self, effects: &mut [Effect], end: StepEnd) {
         // Look up the dependencies of accept requests before this step's writes are recorded. An accept request does not depend on the
         // proposer's own acceptance, which the same step writes.
         for envelope in envelopes(effects) {
@@ -147,25 +146,25 @@ impl Dependencies {
         }
         for effect in &*effects {
             if let Effect::Persist(writes) = effect {
-                writes.iter().for_each(|it| self.record(it, step.sequence));
+                writes.iter().for_each(|it| self.record(it, end.sequence));
             }
         }
         let mut metadata = self.metadata;
-        if step.rules.broken(Mutant::MessageSentBeforeMetadata) {
+        if end.rules.broken(Mutant::MessageSentBeforeMetadata) {
             metadata = 0;
         }
         for envelope in envelopes(effects) {
             if envelope.message.states_its_dependency() {
-                let needed = self.needed_by(envelope, step);
-                envelope.store_sequence = needed.map_or(step.sequence, |it| it.max(metadata));
+                let needed = self.needed_by(envelope, end);
+                envelope.store_sequence = needed.map_or(end.sequence, |it| it.max(metadata));
             }
         }
         self.absorbed = false;
     }
 
     /// The newest write besides metadata that a message depends on, or `None` if it depends on all writes.
-    fn needed_by(&self, envelope: &Envelope, step: Step) -> Option<u64> {
-        let rules = step.rules;
+    fn needed_by(&self, envelope: &Envelope, end: StepEnd) -> Option<u64> {
+        let rules = end.rules;
         let state_of = |row: &Row| {
             if rules.broken(Mutant::UnsyncedStateReported) {
                 return 0;
@@ -187,10 +186,10 @@ impl Dependencies {
                 (*ballot, accepted.max(row.unwrap_or(0)))
             }
             Message::ReadAnswer { vote, .. } => (Ballot::ZERO, state_of(&vote.row)),
-            Message::Promised { vote, ballot, .. } if step.allows_early_promises => {
+            Message::Promised { vote, ballot, .. } if end.allows_early_promises => {
                 (*ballot, state_of(&vote.row))
             }
-            Message::Delegate(delegation) if step.allows_early_promises => {
+            Message::Delegate(delegation) if end.allows_early_promises => {
                 (delegation.ballot, state_of(&delegation.vote.row))
             }
             Message::Accepted { ballot, .. } if rules.broken(Mutant::AcceptanceSentEarly) => {
@@ -208,7 +207,7 @@ impl Dependencies {
 
 /// The state of the replica at the end of a step.
 #[derive(Clone, Copy)]
-struct Step {
+struct StepEnd {
     sequence: u64,
     allows_early_promises: bool,
     rules: Rules,
@@ -253,13 +252,13 @@ impl StrongState {
 impl Replica {
     /// Sets the store sequence of each message of the strong register among the `effects` of a finished step.
     pub(crate) fn stamp_dependencies(&mut self, effects: &mut [Effect]) {
-        let step = Step {
+        let end = StepEnd {
             sequence: self.store_sequence,
             allows_early_promises: self.allows(Capability::EarlyPromises)
                 || self.rules.broken(Mutant::PromiseSentEarlyBeforeFormat3),
             rules: self.rules,
         };
-        self.strong.dependencies.stamp(effects, step);
+        self.strong.dependencies.stamp(effects, end);
     }
 
     /// The ballot that this node treats as promised for every row. It is above all promises that left the node before its startup.
@@ -282,7 +281,7 @@ impl Replica {
     /// # Errors
     /// [`Damaged`] if a record of the row's votes is damaged.
     pub fn promised(&self, row: &Row, reader: &dyn Reader) -> Result<Ballot, Damaged> {
-        let turn = Turn::new(Now::default(), reader);
-        Ok(self.load_slot(&turn, row)?.promised)
+        let step = Step::new(Now::default(), reader);
+        Ok(self.load_slot(&step, row)?.promised)
     }
 }

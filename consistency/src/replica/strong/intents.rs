@@ -25,7 +25,7 @@ use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, Transactio
 use crate::unstable::{Answer, Command, Effect};
 use crate::version::Ballot;
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::recovery::only_reads;
 use crate::replica::summaries::{StoredRows, SummaryAudit};
 use crate::replica::{Replica, Timer};
@@ -265,8 +265,8 @@ impl Replica {
     }
 
     /// Asks the caller to recover the attempts whose intents have timed out.
-    pub(crate) fn report_abandoned_intents(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn report_abandoned_intents(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let activity = self.strong.intents.overdue_attempts(now);
         let mut attempts: BTreeMap<TransactionId, Abandoned> = BTreeMap::new();
         let mut rows = std::mem::take(&mut self.strong.intents.rows);
@@ -307,7 +307,7 @@ impl Replica {
                 {
                     continue;
                 }
-                if intent.refresh_ends.is_none() && self.has_outdated_slot(turn, row) {
+                if intent.refresh_ends.is_none() && self.has_outdated_slot(step, row) {
                     intent.refresh_ends = Some(now + REFRESH_WITHIN);
                     if outdated.last() != Some(row) {
                         outdated.push(row.clone());
@@ -326,18 +326,18 @@ impl Replica {
         }
         (self.strong.intents.rows, self.strong.intents.has_timer) = (rows, false);
         for attempt in attempts.into_values() {
-            turn.push_effect(Effect::Recover(attempt));
+            step.push_effect(Effect::Recover(attempt));
         }
         for row in outdated {
-            let job = self.open_own_read(turn, &row);
-            self.begin_read(turn, job, row);
+            let job = self.open_own_read(step, &row);
+            self.begin_read(step, job, row);
         }
         self.schedule_intent_search(now);
     }
 
     /// Whether a row shows that a later ballot was chosen than this acceptor has accepted. If a record is damaged, the recovery reports it.
-    fn has_outdated_slot(&self, turn: &Turn<'_>, row: &Row) -> bool {
-        match (self.record(turn, row), self.load_accepted(turn, row)) {
+    fn has_outdated_slot(&self, step: &Step<'_>, row: &Row) -> bool {
+        match (self.record(step, row), self.load_accepted(step, row)) {
             (Ok(Some(record)), Ok(Some(accepted))) => record.chosen > accepted.ballot,
             _ => false,
         }
@@ -346,14 +346,14 @@ impl Replica {
     /// Accepts the chosen value that a strong read has found, if the row's slot is being refreshed.
     pub(super) fn refresh_slot(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
         let held = self.strong.intents.rows.get(row);
         if held.is_some_and(|all| all.iter().any(|it| it.refresh_ends.is_some())) {
-            self.accept_chosen_intents(turn, row, ballot, value);
+            self.accept_chosen_intents(step, row, ballot, value);
         }
     }
 
@@ -368,12 +368,12 @@ impl Replica {
     /// The next publish step then needs no round trip, and finished intents do not time out here.
     pub(crate) fn accept_chosen_intents(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let is_voter = || {
             self.votes_in(now, row.shard())
                 && self
@@ -383,10 +383,10 @@ impl Replica {
         };
         if (value.has_intents() || self.strong.intents.rows.contains_key(row))
             && is_voter()
-            && let Ok(mut slot) = self.load_slot(turn, row)
+            && let Ok(mut slot) = self.load_slot(step, row)
             && slot.accept(ballot, value, self.rules) == Ok(true)
         {
-            self.store_accepted(turn, row, ballot, value);
+            self.store_accepted(step, row, ballot, value);
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::request::Path;
 use crate::unstable::Action;
 use crate::version::Ballot;
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::StrongState;
 use crate::replica::strong::open_batch::{BatchPhase, OpenBatch};
 use crate::replica::{Replica, Timer};
@@ -95,37 +95,37 @@ impl Replica {
 
     /// Proposes the row's batch with the reserved ballot, unless there is none or another proposer has overridden it.
     /// Returns whether it did.
-    pub(crate) fn begin_with_reserved_ballot(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+    pub(crate) fn begin_with_reserved_ballot(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
-        if self.strong.kept.has(row) && turn.wrote(Family::Slot, &accepted) {
-            // Wait for the next *step*, the handling of one event, because a step can write only one accepted value per row. Every vote
-            // that counts is then written, and the simulator, which observes the writes, sees all of them.
+        if self.strong.kept.has(row) && step.wrote(Family::Slot, &accepted) {
+            // Wait for the next step, because a step can write only one accepted value per row. Every vote that counts is then written, and
+            // the simulator, which observes the writes, sees all of them.
             if let Some(batch) = self.open_batch_mut(row) {
                 batch.phase = BatchPhase::Paused;
             }
-            self.set_timer(turn.now.monotonic, Timer::Retry(row.clone()));
+            self.set_timer(step.now.monotonic, Timer::Retry(row.clone()));
             return true;
         }
-        let Some((ballot, base)) = self.take_reserved_ballot(turn, row) else {
+        let Some((ballot, base)) = self.take_reserved_ballot(step, row) else {
             return false;
         };
         debug_assert!(
             !self.strong.kept.has(row) || self.rules.has_mutant(),
             "a reserved ballot is removed before it is used"
         );
-        turn.note(Note::BallotKept);
+        step.note(Note::BallotKept);
         let opening = ProposalStart {
             ballot,
-            next: self.fresh_ballot(turn),
+            next: self.fresh_ballot(step),
             path: Path::Repeated,
         };
-        self.propose(turn, row, opening, base);
+        self.propose(step, row, opening, base);
         true
     }
 
     /// Removes the reserved ballot of a row, and returns it with the base value for the next batch.
-    fn take_reserved_ballot(&mut self, turn: &Turn<'_>, row: &Row) -> Option<(Ballot, Base)> {
-        let now = turn.now.monotonic;
+    fn take_reserved_ballot(&mut self, step: &Step<'_>, row: &Row) -> Option<(Ballot, Base)> {
+        let now = step.now.monotonic;
         let kept = self.strong.kept.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {
             self.strong
@@ -139,14 +139,14 @@ impl Replica {
         if !self.may_delegate() || operations.any(|it| it.action == Action::Read) {
             return None;
         }
-        let (slot, record) = self.load_row(turn, row).ok()?;
+        let (slot, record) = self.load_row(step, row).ok()?;
         if record.is_some_and(|record| record.chosen > slot.accepted) {
             // A quorum without this acceptor has chosen a newer value from another proposer.
             return None;
         }
         // Do not use the reserved ballot for a value that expires soon. This path skips the prepare phase, so it does not learn the clocks
         // of other nodes. One of those clocks may be ahead, and its node may already have reported the value as expired.
-        let soon = self.clock.moment(turn.now).plus_ms(CLOCKS_APART_MAX_MS);
+        let soon = self.clock.moment(step.now).plus_ms(CLOCKS_APART_MAX_MS);
         let ends = slot.value.as_ref().is_some_and(|value| value.ends_by(soon));
         if ends && !self.rules.broken(Mutant::KeptThoughEnding) {
             return None;

@@ -20,7 +20,7 @@ use crate::key::{NodeId, Row};
 use crate::message::Vote;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::tombstone::Collect;
 use crate::version::{Ballot, Origin};
 
@@ -102,12 +102,12 @@ impl Replica {
     /// Tells the coordinator of a batch that predates a collection to propose the batch itself.
     pub(crate) fn return_late_batch(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: Vote,
         origin: Origin,
     ) {
-        self.return_batch(turn, from, vote, Ballot { n: 1, origin });
+        self.return_batch(step, from, vote, Ballot { n: 1, origin });
     }
 }
 

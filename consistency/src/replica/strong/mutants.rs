@@ -21,7 +21,7 @@ use crate::version::Ballot;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::replies::context_of;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::answer::condition_failed;
 use crate::replica::strong::coordinator::operation_of;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal};
@@ -39,7 +39,7 @@ impl Replica {
     /// Rejects a compare-and-set without consulting a quorum, if it would fail against this node's accepted value. Returns whether it did.
     pub(super) fn cas_false_from_cache(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         id: JobId,
         row: &Row,
     ) -> bool {
@@ -48,13 +48,13 @@ impl Replica {
         else {
             return false;
         };
-        let slot = self.load_slot(turn, row).unwrap_or_default();
-        let now = self.clock.moment(turn.now);
+        let slot = self.load_slot(step, row).unwrap_or_default();
+        let now = self.clock.moment(step.now);
         let Some(value) = slot.value.filter(|value| !value.meets(&expect, now)) else {
             return false;
         };
         let refusal = condition_failed(value.etag(), Context::new());
-        self.finish(turn, id, Err(refusal));
+        self.finish(step, id, Err(refusal));
         true
     }
 
@@ -99,7 +99,7 @@ impl Replica {
     /// Applies a mutation to the row's proposal before the proposal is sent. Returns whether that has ended the batch.
     pub(super) fn apply_proposal_mutation(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         mutation: &ProposalMutation,
     ) -> bool {
@@ -116,7 +116,7 @@ impl Replica {
         let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::ConditionFailed { .. });
         let is_done = mutation.skips_accept && proposal.outcomes.iter().all(has_failed);
         if is_done {
-            self.on_chosen(turn, row);
+            self.on_chosen(step, row);
         }
         is_done
     }
@@ -124,7 +124,7 @@ impl Replica {
     /// Sends an accept request again with the mutation's second value, if it has one.
     pub(super) fn send_second_proposal(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         mut accept: Message,
         mutation: ProposalMutation,
@@ -135,23 +135,23 @@ impl Replica {
         if let Message::Accept { value, .. } = &mut accept {
             *value = second;
         }
-        self.send_accept_request(turn, row, &accept);
+        self.send_accept_request(step, row, &accept);
     }
 
     /// Answers forwarded batches before their value is chosen.
-    pub(super) fn answer_forwarded_batches_early(&mut self, turn: &mut Turn<'_>, row: &Row) {
+    pub(super) fn answer_forwarded_batches_early(&mut self, step: &mut Step<'_>, row: &Row) {
         let batch = self.open_batch(row).cloned();
         if let Some(batch) = batch
             && let BatchPhase::Accept(proposal) = &batch.phase
         {
-            self.answer_forwarded_batches(turn, row, &batch, proposal);
+            self.answer_forwarded_batches(step, row, &batch, proposal);
         }
     }
 
     /// Sends a chosen value to all voters in round 0, which makes them call [`Replica::join_chosen`].
     pub(super) fn broadcast_chosen(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         proposal: &BatchProposal,
     ) {
@@ -161,7 +161,7 @@ impl Replica {
             value: proposal.value.clone(),
             next: None,
         };
-        self.send_to_voters(turn, row.shard(), &accept);
+        self.send_to_voters(step, row.shard(), &accept);
     }
 
     /// Whether a mutant replies to these requests without logging the chosen value.
@@ -180,13 +180,13 @@ impl Replica {
     /// entry.
     pub(super) fn answer_without_entry(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         value: &StrongValue,
         results: Vec<(JobId, Result<Reply, Refusal>)>,
     ) {
         for (id, mut result) in results {
             context_of(&mut result).raise(self.me.region, stamp_hlc(value));
-            self.finish(turn, id, result);
+            self.finish(step, id, result);
         }
     }
 
@@ -210,7 +210,7 @@ impl Replica {
     /// Merges a value into the row that eventual reads see, without a log entry.
     pub(super) fn join_chosen(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &StrongValue,
@@ -230,10 +230,10 @@ impl Replica {
             changes: Vec::new(),
             extension: Bytes::new(),
         };
-        if let Ok(before) = self.record(turn, row) {
+        if let Ok(before) = self.record(step, row) {
             let indexed = self.indexes.value_of(row, before.as_ref());
             let (record, _) = Record::apply(before, self.me.region, &entry, &change, self.rules);
-            self.store_row(turn, row, indexed, Some(&record));
+            self.store_row(step, row, indexed, Some(&record));
         }
     }
 }

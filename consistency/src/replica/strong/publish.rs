@@ -9,7 +9,7 @@ use crate::record::{Change, Entry};
 use crate::register::StrongValue;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::request::Level;
 use crate::transaction::{Intent, IntentStep, TransactionId, TransactionTag};
 use crate::unstable::{Reason, Reply};
@@ -23,7 +23,7 @@ impl Replica {
     /// proposed, and publishes the intent only if the chosen value has it.
     pub(crate) fn publish_from_slot(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         job: JobId,
         row: &Row,
         id: TransactionId,
@@ -31,7 +31,7 @@ impl Replica {
     ) -> bool {
         // The proposal reports a damaged slot.
         let value = self
-            .load_accepted(turn, row)
+            .load_accepted(step, row)
             .ok()
             .flatten()
             .map(|it| it.value);
@@ -43,8 +43,8 @@ impl Replica {
             .get(&(row.clone(), id))
             .cloned()
             .or(value);
-        let may_log = self.votes_in(turn.now.monotonic, row.shard())
-            && self.region_reachable(turn.now.monotonic, row.shard());
+        let may_log = self.votes_in(step.now.monotonic, row.shard())
+            && self.region_reachable(step.now.monotonic, row.shard());
         let Some(value) = value.filter(|_| may_log) else {
             return false;
         };
@@ -58,17 +58,17 @@ impl Replica {
             step_answer(&IntentStep::Publish(id, etag), &value),
             Level::Strong,
         );
-        reply.hlc = self.reply_hlc(turn);
+        reply.hlc = self.reply_hlc(step);
         reply.context = value.deps.clone();
         reply.receipt.staleness = self.quorum_staleness(row.shard());
-        self.publish(turn, job, row, &value, intent, reply);
+        self.publish(step, job, row, &value, intent, reply);
         true
     }
 
     /// Appends the states of a committed intent to the local log, and replies once the entries are durable in this region.
     pub(crate) fn publish(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         job: JobId,
         row: &Row,
         value: &StrongValue,
@@ -77,11 +77,11 @@ impl Replica {
     ) {
         let mut states: Vec<_> = intent.states().collect();
         let Some((tag, state)) = states.pop() else {
-            return self.finish(turn, job, Ok(reply));
+            return self.finish(step, job, Ok(reply));
         };
         if !self.logs_strong_values(row.shard()) {
             let why = "this node has stopped serving the key; retry";
-            return self.refuse(turn, job, Reason::NotHere, why);
+            return self.refuse(step, job, Reason::NotHere, why);
         }
         self.begun(job);
         if self.rules.broken(Mutant::EarlierVersionsNotPublished) {
@@ -89,24 +89,24 @@ impl Replica {
         }
         // A log commits its entries in order, so the reply waits only for the last one.
         for (tag, state) in states {
-            let entry = self.published_entry(turn, row, value, tag, state);
-            self.append(turn, row.shard(), entry, Vec::new());
+            let entry = self.published_entry(step, row, value, tag, state);
+            self.append(step, row.shard(), entry, Vec::new());
         }
-        let entry = self.published_entry(turn, row, value, tag, state);
+        let entry = self.published_entry(step, row, value, tag, state);
         let hlc = entry.hlc;
-        self.append_and_answer(turn, row, entry, hlc, vec![(job, Ok(reply))]);
+        self.append_and_answer(step, row, entry, hlc, vec![(job, Ok(reply))]);
     }
 
     fn published_entry(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         value: &StrongValue,
         tag: TransactionTag,
         state: &State,
     ) -> Entry {
         Entry {
-            hlc: self.entry_time(turn, state),
+            hlc: self.entry_time(step, state),
             deps: value.deps.clone(),
             request: None,
             // No ballot has chosen this state yet. The next strong operation absorbs it like an eventual write.

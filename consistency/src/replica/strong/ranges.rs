@@ -36,7 +36,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::replies::strong_level_name;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
 use crate::request::{Found, Level, Path, Receipt, ScannedRow};
@@ -117,8 +117,8 @@ fn covers(report: &RangeReport, shard: ShardId) -> bool {
 
 impl Replica {
     /// Starts a round for a scan, or for the part of an index query. This replica must serve all of its shards.
-    pub(crate) fn serve_strong_range(&mut self, turn: &mut Turn<'_>, id: JobId) {
-        let now = turn.now.monotonic;
+    pub(crate) fn serve_strong_range(&mut self, step: &mut Step<'_>, id: JobId) {
+        let now = step.now.monotonic;
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };
@@ -132,19 +132,19 @@ impl Replica {
             query.shards(),
         );
         if !shards.iter().all(|it| self.voters_reachable(now, *it)) {
-            return self.refuse(turn, id, Reason::QuorumUnreachable, UNREACHABLE);
+            return self.refuse(step, id, Reason::QuorumUnreachable, UNREACHABLE);
         }
         if let Err(refusal) = self.advance_clock(seen) {
-            return self.finish(turn, id, Err(refusal));
+            return self.finish(step, id, Err(refusal));
         }
-        let moment = self.clock.read(turn.now);
+        let moment = self.clock.read(step.now);
         let omits = self.omits_dead_rows();
         let (own, runs) =
-            match self.list_strong(turn, &query, self.batches.listed_bytes, moment, omits) {
+            match self.list_strong(step, &query, self.batches.listed_bytes, moment, omits) {
                 Ok(listed) => listed,
                 Err(damage) => {
-                    let refusal = self.handle_damage(turn, damage);
-                    return self.finish(turn, id, Err(refusal));
+                    let refusal = self.handle_damage(step, damage);
+                    return self.finish(step, id, Err(refusal));
                 }
             };
         let omitted = omits.then(|| runs.context());
@@ -185,7 +185,7 @@ impl Replica {
             until,
         };
         self.set_timer(until, Timer::Range(id));
-        self.request_reports(turn, &shards, &request, &round.own.rows);
+        self.request_reports(step, &shards, &request, &round.own.rows);
         self.strong.ranges.forget(id);
         self.strong.ranges.jobs.insert(round.number, id);
         self.strong.ranges.rounds.insert(id, round);
@@ -194,7 +194,7 @@ impl Replica {
     /// Sends a request to every voter of these shards. `own` has this replica's rows in the range.
     fn request_reports(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shards: &[ShardId],
         request: &RangeRequest,
         own: &[ListedRow],
@@ -203,8 +203,8 @@ impl Replica {
         let voters: BTreeSet<NodeId> = held.flat_map(|it| it.voters().nodes()).collect();
         for node in voters {
             match node == self.me.node {
-                true => self.on_read_range(turn, node, request, Some(own)),
-                false => self.send(turn, node, Message::ReadRange(Box::new(request.clone()))),
+                true => self.on_read_range(step, node, request, Some(own)),
+                false => self.send(step, node, Message::ReadRange(Box::new(request.clone()))),
             }
         }
     }
@@ -212,7 +212,7 @@ impl Replica {
     /// Counts a voter's report.
     pub(crate) fn on_range_report(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         mut report: RangeReport,
     ) {
@@ -239,12 +239,12 @@ impl Replica {
         if has_quorums(&|node, shard| round.has_vote(node, shard))
             || self.rules.broken(Mutant::StrongScanQuorumOne)
         {
-            return self.compare_reports(turn, id);
+            return self.compare_reports(step, id);
         }
         let may_vote = |node, shard| {
             round.has_vote(node, shard)
                 || (!round.reports.contains_key(&node)
-                    && self.is_voter_up(turn.now.monotonic, shard, node))
+                    && self.is_voter_up(step.now.monotonic, shard, node))
         };
         if let Some(obstacle) = round
             .reports
@@ -254,12 +254,12 @@ impl Replica {
             && let Some(job) = self.jobs.get(&id)
         {
             let strong = strong_level_name(&self.topology, job.request.command.shard().keyspace);
-            self.finish(turn, id, Err(obstructed(obstacle, strong)));
+            self.finish(step, id, Err(obstructed(obstacle, strong)));
         }
     }
 
     /// Keeps the confirmed rows of a round, and starts to read the others.
-    fn compare_reports(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    fn compare_reports(&mut self, step: &mut Step<'_>, id: JobId) {
         let (Some(mut round), Some(job)) = (self.strong.ranges.take_round(id), self.jobs.get(&id))
         else {
             return;
@@ -287,7 +287,7 @@ impl Replica {
             (Vec::new(), job.request.context.clone(), Vec::new());
         for listed in own {
             let is_reported = unread.remove(&listed.row);
-            if self.is_confirmed(turn, &round, &listed) {
+            if self.is_confirmed(step, &round, &listed) {
                 rows.extend(self.show_listed(listed, round.moment, &mut context));
             } else if passed.contains(&listed.position) || (is_reported && round.index.is_some()) {
                 // In an index, a row beyond the page may have moved into it.
@@ -296,7 +296,7 @@ impl Replica {
         }
         let may_be_in_page = |row: &&Row| round.index.is_some() || passed.contains(row.as_bytes());
         for row in unread.into_iter().filter(may_be_in_page) {
-            match self.confirm_omitted(turn, &round, row) {
+            match self.confirm_omitted(step, &round, row) {
                 Some(run) => context.join(&run.value.context),
                 None => doubted.push(row.clone()),
             }
@@ -327,14 +327,14 @@ impl Replica {
             running: 0,
             round_trips: 0,
         };
-        self.continue_page(turn, id, page);
+        self.continue_page(step, id, page);
     }
 
     /// Whether the reports prove that a strong read would have returned this local row.
-    fn is_confirmed(&self, turn: &Turn<'_>, round: &Round, listed: &ListedRow) -> bool {
+    fn is_confirmed(&self, step: &Step<'_>, round: &Round, listed: &ListedRow) -> bool {
         let record = &listed.record;
         // Another client may have seen the row as expired, although a quorum has not reached that time yet (`read.rs`).
-        let has_just_expired = record.state.is_expired(self.clock.moment(turn.now))
+        let has_just_expired = record.state.is_expired(self.clock.moment(step.now))
             && !record.state.is_expired(round.moment);
         if has_just_expired && !self.rules.broken(Mutant::ExpiryByOwnClock) {
             return false;
@@ -391,25 +391,25 @@ impl Replica {
     }
 
     /// Starts the next group of strong reads, or replies if no row is left.
-    fn continue_page(&mut self, turn: &mut Turn<'_>, id: JobId, mut page: Page) {
+    fn continue_page(&mut self, step: &mut Step<'_>, id: JobId, mut page: Page) {
         let Some(deadline) = self.jobs.get(&id).map(|it| it.request.deadline) else {
             return;
         };
         if page.unread.is_empty() {
-            let reply = self.page_reply(turn, page);
-            return self.finish(turn, id, Ok(reply));
+            let reply = self.page_reply(step, page);
+            return self.finish(step, id, Ok(reply));
         }
         page.running = page.unread.len().min(self.batches.range_reads);
         for row in page.unread.drain(..page.running) {
             let request = Request::new(Command::Get(row), Level::Strong, deadline);
             let part = self.open_part(id, request);
-            turn.emit(InternalEvent::Ready(part));
+            step.emit(InternalEvent::Ready(part));
         }
         self.strong.ranges.pages.insert(id, page);
     }
 
     /// Adds the result of a strong read to its page.
-    pub(crate) fn on_range_row(&mut self, turn: &mut Turn<'_>, finished: FinishedPart) {
+    pub(crate) fn on_range_row(&mut self, step: &mut Step<'_>, finished: FinishedPart) {
         let id = finished.whole;
         let (Some(mut page), Command::Get(row)) =
             (self.strong.ranges.pages.remove(&id), finished.command)
@@ -418,7 +418,7 @@ impl Replica {
         };
         let reply = match finished.result {
             Ok(reply) => reply,
-            Err(refusal) => return self.finish(turn, id, Err(refusal)),
+            Err(refusal) => return self.finish(step, id, Err(refusal)),
         };
         page.context.join(&reply.context);
         page.receipt.join(&reply.receipt);
@@ -445,10 +445,10 @@ impl Replica {
         }
         let trips = &mut page.receipt.wan_round_trips;
         *trips = trips.saturating_add(std::mem::take(&mut page.round_trips));
-        self.continue_page(turn, id, page);
+        self.continue_page(step, id, page);
     }
 
-    fn page_reply(&mut self, turn: &Turn<'_>, page: Page) -> Reply {
+    fn page_reply(&mut self, step: &Step<'_>, page: Page) -> Reply {
         let (range, order, limit) = page.query.extent();
         let result = IndexPage::assemble(
             page.query.keyspace(),
@@ -469,47 +469,47 @@ impl Replica {
             answer,
             level: Level::Strong,
             context: page.context,
-            hlc: self.reply_hlc(turn),
+            hlc: self.reply_hlc(step),
             receipt: page.receipt,
         }
     }
 
-    pub(crate) fn on_range_timer(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    pub(crate) fn on_range_timer(&mut self, step: &mut Step<'_>, id: JobId) {
         if self
             .strong
             .ranges
             .rounds
             .get(&id)
-            .is_some_and(|it| it.until <= turn.now.monotonic)
+            .is_some_and(|it| it.until <= step.now.monotonic)
         {
-            self.restart_range(turn, id);
+            self.restart_range(step, id);
         }
     }
 
     /// Restarts all rounds, because the voters have changed.
-    pub(super) fn restart_ranges(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn restart_ranges(&mut self, step: &mut Step<'_>) {
         self.dead_runs.clear(RunKind::Chosen);
         for id in Vec::from_iter(self.strong.ranges.rounds.keys().copied()) {
-            self.restart_range(turn, id);
+            self.restart_range(step, id);
         }
     }
 
-    fn restart_range(&mut self, turn: &mut Turn<'_>, id: JobId) {
+    fn restart_range(&mut self, step: &mut Step<'_>, id: JobId) {
         self.strong.ranges.take_round(id);
         if let Some(job) = self.jobs.get_mut(&id) {
             job.round_trips = job.round_trips.saturating_add(1);
-            turn.emit(InternalEvent::Ready(id));
+            step.emit(InternalEvent::Ready(id));
         }
     }
 
     /// Fails the rounds whose quorum is unreachable.
-    pub(super) fn refuse_unreachable_ranges(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn refuse_unreachable_ranges(&mut self, step: &mut Step<'_>) {
         let is_stuck = |round: &Round| {
             !round
                 .query
                 .shards()
                 .iter()
-                .all(|it| self.voters_reachable(turn.now.monotonic, *it))
+                .all(|it| self.voters_reachable(step.now.monotonic, *it))
         };
         let stuck = self
             .strong
@@ -518,8 +518,8 @@ impl Replica {
             .iter()
             .filter(|(_, it)| is_stuck(it));
         for id in Vec::from_iter(stuck.map(|(id, _)| *id)) {
-            turn.note(Note::QuorumLost);
-            self.refuse(turn, id, Reason::QuorumUnreachable, UNREACHABLE);
+            step.note(Note::QuorumLost);
+            self.refuse(step, id, Reason::QuorumUnreachable, UNREACHABLE);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::unstable::{Reason, Refusal};
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Requester};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Standing};
 
 /// The error message for a strong operation whose quorum is unreachable.
@@ -175,8 +175,8 @@ impl Replica {
     }
 
     /// Fails every strong request whose quorum is unreachable, without waiting for its deadline.
-    pub(crate) fn refuse_unreachable(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn refuse_unreachable(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         let rows: Vec<Row> = self
             .strong
             .coordinators
@@ -189,14 +189,14 @@ impl Replica {
             gone.extend(self.abandon(&row));
         }
         gone.extend(self.take_unreachable_reads(now));
-        self.refuse_unreachable_ranges(turn);
+        self.refuse_unreachable_ranges(step);
         for id in gone {
             let Some(job) = self.jobs.get(&id) else {
                 continue;
             };
             // Do not count a read that this node started itself (`recovery.rs`), because no client sees its failure.
             if job.requester != Requester::Recovery {
-                turn.note(Note::QuorumLost);
+                step.note(Note::QuorumLost);
             }
             let shard = job.request.command.shard();
             let refusal = match (self.may_be_applied(id), self.voters_reachable(now, shard)) {
@@ -204,7 +204,7 @@ impl Replica {
                 (false, true) => Refusal::not_applied(Reason::QuorumUnreachable, REGION_GONE),
                 (false, false) => Refusal::not_applied(Reason::QuorumUnreachable, UNREACHABLE),
             };
-            self.finish(turn, id, Err(refusal));
+            self.finish(step, id, Err(refusal));
         }
     }
 
@@ -212,7 +212,7 @@ impl Replica {
     /// of which rows were garbage-collected, so an old copy of the store could restore deleted data. If this node has lost data, the call
     /// also fails the row's operations. If the node has just started and a quorum has not yet confirmed that its store is complete, the
     /// attempt times out and is repeated.
-    pub(crate) fn may_propose(&mut self, turn: &mut Turn<'_>, row: &Row) -> bool {
+    pub(crate) fn may_propose(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
         if self.rules.broken(Mutant::ProposedInDoubt) {
             return true;
         }
@@ -224,7 +224,7 @@ impl Replica {
             }),
             Standing::Lost => {
                 let refusal = Refusal::not_applied(Reason::AwaitingReadmission, LOST);
-                self.refuse_row(turn, row, &refusal);
+                self.refuse_row(step, row, &refusal);
                 false
             }
         }
@@ -232,12 +232,12 @@ impl Replica {
 
     /// Fails all running and queued operations on a row whose local record is damaged. Their results could omit writes that
     /// the record contained.
-    pub(crate) fn refuse_damaged(&mut self, turn: &mut Turn<'_>, row: &Row, damage: Damaged) {
-        let refusal = self.handle_damage(turn, damage);
-        self.refuse_row(turn, row, &refusal);
+    pub(crate) fn refuse_damaged(&mut self, step: &mut Step<'_>, row: &Row, damage: Damaged) {
+        let refusal = self.handle_damage(step, damage);
+        self.refuse_row(step, row, &refusal);
     }
 
-    fn refuse_row(&mut self, turn: &mut Turn<'_>, row: &Row, refusal: &Refusal) {
+    fn refuse_row(&mut self, step: &mut Step<'_>, row: &Row, refusal: &Refusal) {
         for id in self.abandon(row) {
             let applied = match self.may_be_applied(id) {
                 true => Applied::Maybe,
@@ -247,7 +247,7 @@ impl Replica {
                 applied,
                 ..refusal.clone()
             };
-            self.finish(turn, id, Err(refusal));
+            self.finish(step, id, Err(refusal));
         }
     }
 }

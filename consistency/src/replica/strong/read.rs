@@ -23,7 +23,7 @@ use crate::unstable::{Answer, Message, Reason, Reply};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::answer::read_answer;
 use crate::replica::strong::intents::step_of;
 use crate::replica::strong::reach::REGION_GONE;
@@ -65,16 +65,16 @@ impl StrongRead {
 impl Replica {
     /// Starts a strong read. If the local row has eventual writes that this node's accepted value lacks, the read is proposed like a write
     /// immediately, because a query would only add a round trip.
-    pub(crate) fn begin_read(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row) {
-        self.begin_read_again(turn, id, row, 0);
+    pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, id: JobId, row: Row) {
+        self.begin_read_again(step, id, row, 0);
     }
 
-    fn begin_read_again(&mut self, turn: &mut Turn<'_>, id: JobId, row: Row, attempts: u32) {
-        let (slot, record) = match self.load_row(turn, &row) {
+    fn begin_read_again(&mut self, step: &mut Step<'_>, id: JobId, row: Row, attempts: u32) {
+        let (slot, record) = match self.load_row(step, &row) {
             Ok(loaded) => loaded,
             Err(damage) => {
-                let refusal = self.handle_damage(turn, damage);
-                self.finish(turn, id, Err(refusal));
+                let refusal = self.handle_damage(step, damage);
+                self.finish(step, id, Err(refusal));
                 return;
             }
         };
@@ -86,18 +86,18 @@ impl Replica {
             record.chosen <= slot.accepted && lacks
         });
         if behind && !self.reads_without_absorbing() {
-            self.enqueue(turn, id, row);
+            self.enqueue(step, id, row);
             return;
         }
         let round = self.fresh_round();
         let until =
-            turn.now.monotonic + self.attempt_timeout(turn.now.monotonic, row.shard(), attempts);
+            step.now.monotonic + self.attempt_timeout(step.now.monotonic, row.shard(), attempts);
         self.set_timer(until, Timer::Read(round));
         let have = slot.accepted;
         let read = StrongRead {
             job: id,
             row: row.clone(),
-            moment: self.clock.read(turn.now),
+            moment: self.clock.read(step.now),
             had: (have, slot.value),
             reading: Reading::default(),
             write_back: None,
@@ -107,7 +107,7 @@ impl Replica {
         };
         self.strong.reads.insert(round, read);
         let vote = self.vote(&row, round);
-        self.send_to_voters(turn, row.shard(), &Message::Read { vote, have });
+        self.send_to_voters(step, row.shard(), &Message::Read { vote, have });
     }
 
     /// Whether a test has enabled a deliberate bug that returns eventual writes without absorbing them. The read must then skip the
@@ -121,7 +121,7 @@ impl Replica {
     /// Handles an acceptor's response to a read.
     pub(crate) fn on_read_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         vote: &Vote,
         mut answer: ReadAnswer,
@@ -149,25 +149,25 @@ impl Replica {
         match read.reading.answer(from, answer, &voters, self.rules) {
             Decision::Wait => {}
             Decision::Chosen(ballot, value) => {
-                self.refresh_slot(turn, &vote.row, ballot, &value);
-                self.finish_read(turn, vote.round, ballot, &value);
+                self.refresh_slot(step, &vote.row, ballot, &value);
+                self.finish_read(step, vote.round, ballot, &value);
             }
             Decision::Resend(ballot, value) => {
-                self.begin_write_back(turn, vote.round, ballot, value)
+                self.begin_write_back(step, vote.round, ballot, value)
             }
-            Decision::Absorb => self.propose_read(turn, vote.round),
+            Decision::Absorb => self.propose_read(step, vote.round),
         }
     }
 
     /// Resends the newest value with its original ballot to the acceptors that lack it.
     fn begin_write_back(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         round: u64,
         ballot: Ballot,
         value: Arc<StrongValue>,
     ) {
-        turn.note(Note::ReadHelped);
+        step.note(Note::ReadHelped);
         let Some(read) = self.strong.reads.get_mut(&round) else {
             return;
         };
@@ -186,7 +186,7 @@ impl Replica {
             votes: votes.clone(),
         });
         let (row, attempts) = (read.row.clone(), read.attempts);
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let until = now + self.attempt_timeout(now, row.shard(), attempts);
         if let Some(read) = self.strong.reads.get_mut(&round) {
             let earlier = std::mem::replace(&mut read.until, until);
@@ -203,14 +203,14 @@ impl Replica {
                 value: value.clone(),
                 next: None,
             };
-            self.send_to_voter(turn, node, message);
+            self.send_to_voter(step, node, message);
         }
     }
 
     /// Counts an acceptance of a value that a read has resent.
     pub(crate) fn on_write_back_accepted(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         round: u64,
         ballot: Ballot,
@@ -226,14 +226,14 @@ impl Replica {
         };
         if write_back.votes.count(from) && write_back.votes.reached(voters) {
             let value = write_back.value.clone();
-            self.finish_read(turn, round, ballot, &value);
+            self.finish_read(step, round, ballot, &value);
         }
     }
 
     /// Proposes a read like a write, because an acceptor has promised a higher ballot.
-    pub(crate) fn on_write_back_refused(&mut self, turn: &mut Turn<'_>, round: u64) {
+    pub(crate) fn on_write_back_refused(&mut self, step: &mut Step<'_>, round: u64) {
         if self.strong.reads.contains_key(&round) {
-            self.propose_read(turn, round);
+            self.propose_read(step, round);
         }
     }
 
@@ -244,13 +244,13 @@ impl Replica {
         Some(read)
     }
 
-    fn propose_read(&mut self, turn: &mut Turn<'_>, round: u64) {
+    fn propose_read(&mut self, step: &mut Step<'_>, round: u64) {
         let Some(read) = self.end_read_round(round) else {
             return;
         };
         if let Some(job) = self.jobs.get_mut(&read.job) {
             job.round_trips = job.round_trips.saturating_add(read.round_trips);
-            self.enqueue(turn, read.job, read.row);
+            self.enqueue(step, read.job, read.row);
         }
     }
 
@@ -258,7 +258,7 @@ impl Replica {
     /// instead. This node may not be part of the quorum, but a session can depend on those writes.
     fn finish_read(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         round: u64,
         ballot: Ballot,
         value: &StrongValue,
@@ -266,27 +266,27 @@ impl Replica {
         let Some(read) = self.strong.reads.get(&round) else {
             return;
         };
-        let record = self.record(turn, &read.row);
+        let record = self.record(step, &read.row);
         let own = record.as_ref().ok().and_then(Option::as_ref);
         let lacks = own.is_some_and(|own| self.is_reportable(own) && value.lacks(&own.state));
         if (lacks && !self.reads_without_absorbing())
             || self.has_missed_empty_value(read.job, &read.row, ballot, value)
         {
-            self.propose_read(turn, round);
+            self.propose_read(step, round);
             return;
         }
-        if self.expired_during_read(turn.now, read.moment, value) {
-            self.restart_read(turn, round);
+        if self.expired_during_read(step.now, read.moment, value) {
+            self.restart_read(step, round);
             return;
         }
         let Some(read) = self.end_read_round(round) else {
             return;
         };
         match record {
-            Ok(record) => self.answer_read(turn, read, ballot, value, record),
+            Ok(record) => self.answer_read(step, read, ballot, value, record),
             Err(damage) => {
-                let refusal = self.handle_damage(turn, damage);
-                self.finish(turn, read.job, Err(refusal));
+                let refusal = self.handle_damage(step, damage);
+                self.finish(step, read.job, Err(refusal));
             }
         }
     }
@@ -303,7 +303,7 @@ impl Replica {
     /// Answers a read with a chosen value. `record` is the row as it results from the log entries that this node has applied.
     fn answer_read(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         read: StrongRead,
         ballot: Ballot,
         value: &StrongValue,
@@ -317,14 +317,14 @@ impl Replica {
         let trips = read.round_trips.saturating_add(job.round_trips);
         let is_locked = self.is_locked_read(job, value, read.moment);
         if is_locked && step_of(&job.request.command).is_none() {
-            return self.wait_for_lock(turn, read.job, trips);
+            return self.wait_for_lock(step, read.job, trips);
         }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match read_answer(job, value.state.as_ref(), read.moment) {
             _ if is_locked => Answer::Intent(value.locked(None, false)),
             Ok(answer) => answer,
             Err(refusal) => {
-                self.finish(turn, read.job, Err(refusal));
+                self.finish(step, read.job, Err(refusal));
                 return;
             }
         };
@@ -337,7 +337,7 @@ impl Replica {
             answer,
             level: Level::Strong,
             context,
-            hlc: self.reply_hlc(turn),
+            hlc: self.reply_hlc(step),
             receipt: self.strong_receipt(read.row.shard(), &voted, trips, path),
         };
         reply.receipt.durable_regions.clear();
@@ -346,43 +346,43 @@ impl Replica {
             // context to the session token makes the session depend on that entry.
             Some(record) => {
                 reply.context.join(&self.context_of(&record));
-                self.finish(turn, read.job, Ok(reply));
+                self.finish(step, read.job, Ok(reply));
             }
-            None if is_locked => self.finish(turn, read.job, Ok(reply)),
-            None if !self.region_reachable(turn.now.monotonic, read.row.shard()) => {
-                self.refuse(turn, read.job, Reason::QuorumUnreachable, REGION_GONE);
+            None if is_locked => self.finish(step, read.job, Ok(reply)),
+            None if !self.region_reachable(step.now.monotonic, read.row.shard()) => {
+                self.refuse(step, read.job, Reason::QuorumUnreachable, REGION_GONE);
             }
             None => {
                 let results = vec![(read.job, Ok(reply))];
-                self.answer_with_entry(turn, &read.row, ballot, value, results);
+                self.answer_with_entry(step, &read.row, ballot, value, results);
             }
         }
     }
 
     /// Restarts a read whose round has timed out.
-    pub(crate) fn on_read_timer(&mut self, turn: &mut Turn<'_>, round: u64) {
-        let now = turn.now.monotonic;
+    pub(crate) fn on_read_timer(&mut self, step: &mut Step<'_>, round: u64) {
+        let now = step.now.monotonic;
         if self
             .strong
             .reads
             .get(&round)
             .is_some_and(|read| read.until <= now)
         {
-            self.restart_read(turn, round);
+            self.restart_read(step, round);
         }
     }
 
-    fn restart_read(&mut self, turn: &mut Turn<'_>, round: u64) {
+    fn restart_read(&mut self, step: &mut Step<'_>, round: u64) {
         if let Some(read) = self.end_read_round(round)
             && let Some(job) = self.jobs.get_mut(&read.job)
         {
             job.round_trips = job.round_trips.saturating_add(read.round_trips);
-            self.begin_read_again(turn, read.job, read.row, read.attempts + 1);
+            self.begin_read_again(step, read.job, read.row, read.attempts + 1);
         }
     }
 
     /// Restarts the reads of a shard, after the shard's voters have changed or one of them has recovered lost votes.
-    pub(crate) fn restart_reads(&mut self, turn: &mut Turn<'_>, shard: crate::key::ShardId) {
+    pub(crate) fn restart_reads(&mut self, step: &mut Step<'_>, shard: crate::key::ShardId) {
         let rounds: Vec<u64> = self
             .strong
             .reads
@@ -391,7 +391,7 @@ impl Replica {
             .map(|(round, _)| *round)
             .collect();
         for round in rounds {
-            self.restart_read(turn, round);
+            self.restart_read(step, round);
         }
     }
 

@@ -37,7 +37,7 @@ use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Jobs, Requester};
 use crate::replica::shard::Shard;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::summaries::{StoredRows, SummaryAudit};
 use crate::replica::{Replica, Timer};
 
@@ -159,12 +159,12 @@ impl Replica {
     /// Scans the next slots after a restart, starting at the key `after`. An accepted value is unsettled unless its row
     /// shows that its ballot or a later one was chosen. There can be millions of slots, so the scan runs in the background
     /// and keeps only unsettled rows in memory.
-    pub(crate) fn scan_unsettled_slots(&mut self, turn: &mut Turn<'_>, after: &Bytes) {
+    pub(crate) fn scan_unsettled_slots(&mut self, step: &mut Step<'_>, after: &Bytes) {
         if self.rules.broken(Mutant::AcceptedForgotten) {
             return;
         }
         let (mut last, mut looked, mut found) = (None, 0, Vec::new());
-        let scanned = turn
+        let scanned = step
             .reader
             .scan(Family::Slot, after, None, &mut |key, value| {
                 if looked == self.batches.scanned_slots {
@@ -181,14 +181,14 @@ impl Replica {
         let looked = scanned.and_then(|()| {
             found
                 .into_iter()
-                .try_for_each(|(row, value)| self.check_unsettled_slot(turn, row, &value))
+                .try_for_each(|(row, value)| self.check_unsettled_slot(step, row, &value))
         });
         let unsettled = &mut self.strong.unsettled;
         unsettled.scan = last.clone().filter(|_| looked.is_ok());
         match (looked, last) {
             (Err(damage), _) => {
                 unsettled.distrust();
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
             }
             (Ok(()), Some(next)) if !self.rules.broken(Mutant::SlotScanEndsAfterBatch) => {
                 let pause = if unsettled.is_awaited {
@@ -196,7 +196,7 @@ impl Replica {
                 } else {
                     RECOVERY_SLOTS_MS
                 };
-                let at = turn.now.monotonic + Duration::from_millis(pause);
+                let at = step.now.monotonic + Duration::from_millis(pause);
                 self.set_timer(at, Timer::Task(TaskKind::Slots(next)));
             }
             (Ok(()), _) => {}
@@ -246,36 +246,36 @@ impl Replica {
 
     fn check_unsettled_slot(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: Row,
         value: &Bytes,
     ) -> Result<(), Damaged> {
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
         let is_held = self.shards.contains_key(&row.shard());
         if is_held && accepted.value.has_intents() {
-            self.note_intents(turn.now.monotonic, &row, &accepted.value);
+            self.note_intents(step.now.monotonic, &row, &accepted.value);
         }
         self.maintenance.note_accepted(&row, &accepted.value);
         // Treat a damaged row as having no chosen value instead of reporting the damage, so that it does not stop this node from voting.
         // The row stays unsettled until it is repaired.
-        let chosen = || self.record(turn, &row).ok().flatten().map(|it| it.chosen);
+        let chosen = || self.record(step, &row).ok().flatten().map(|it| it.chosen);
         if is_held
             && accepted.value.state.is_some()
             && chosen().is_none_or(|it| it < accepted.ballot)
         {
             let known = self.strong.unsettled.rows.entry(row);
-            known.or_insert((accepted.ballot, turn.now.monotonic));
+            known.or_insert((accepted.ballot, step.now.monotonic));
         }
         Ok(())
     }
 
     /// Starts the recovery of rows that have been unsettled for long enough.
-    pub(crate) fn recover_due_rows(&mut self, turn: &mut Turn<'_>) {
-        if !self.votes() && !self.uses_unconfirmed_store(turn.now.monotonic) {
+    pub(crate) fn recover_due_rows(&mut self, step: &mut Step<'_>) {
+        if !self.votes() && !self.uses_unconfirmed_store(step.now.monotonic) {
             return;
         }
         self.forget_read_only_rows();
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         // Each replica waits for a different time, so that usually only one of them does the work.
         let turn_of = u64::from(self.me.node.0 % 8) * (RECOVERY_AFTER_MS / 2);
         let patience = Duration::from_millis(RECOVERY_AFTER_MS + turn_of);
@@ -312,7 +312,7 @@ impl Replica {
             .map(|(_, row, ballot)| (row.clone(), ballot))
             .collect();
         self.strong.unsettled.advance_cursor(window);
-        self.recover_rows(turn, due);
+        self.recover_rows(step, due);
     }
 
     /// Stops tracking the rows of shards in which this replica has become read-only. The voters recover the values that it accepted
@@ -332,14 +332,14 @@ impl Replica {
     }
 
     /// Settles the rows that show their accepted ballot as chosen, and starts reads of as many others as the pace allows.
-    fn recover_rows(&mut self, turn: &mut Turn<'_>, due: Vec<(Row, Ballot)>) {
-        let (now, most) = (turn.now.monotonic, self.batches.recovered_rows);
+    fn recover_rows(&mut self, step: &mut Step<'_>, due: Vec<(Row, Ballot)>) {
+        let (now, most) = (step.now.monotonic, self.batches.recovered_rows);
         let mut allowed = self.strong.unsettled.pace.begin_tick(&self.jobs, most);
         if self.rules.broken(Mutant::RowRecoveryNotPaced) {
             allowed = most;
         }
         for (row, ballot) in due {
-            match self.record(turn, &row) {
+            match self.record(step, &row) {
                 Ok(Some(record)) if record.chosen >= ballot => {
                     self.strong.unsettled.chosen(&row, ballot);
                     continue;
@@ -347,17 +347,17 @@ impl Replica {
                 Ok(_) if allowed == 0 => continue,
                 Ok(_) => allowed -= 1,
                 Err(damage) => {
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                     // Try again later, when the row has been repaired.
                     self.strong.unsettled.accepted(&row, ballot, now);
                     continue;
                 }
             }
-            turn.note(Note::Settled);
+            step.note(Note::Settled);
             self.strong.unsettled.accepted(&row, ballot, now);
-            let job = self.open_own_read(turn, &row);
+            let job = self.open_own_read(step, &row);
             self.strong.unsettled.pace.reads.push(job);
-            self.begin_read(turn, job, row);
+            self.begin_read(step, job, row);
         }
     }
 
@@ -377,13 +377,13 @@ impl Replica {
     }
 
     /// Proposes the quorum's current value of a row again, with a new ballot.
-    pub(crate) fn propose_row(&mut self, turn: &mut Turn<'_>, row: Row) {
-        let job = self.open_own_read(turn, &row);
-        self.enqueue(turn, job, row);
+    pub(crate) fn propose_row(&mut self, step: &mut Step<'_>, row: Row) {
+        let job = self.open_own_read(step, &row);
+        self.enqueue(step, job, row);
     }
 
-    pub(super) fn open_own_read(&mut self, turn: &Turn<'_>, row: &Row) -> JobId {
-        let deadline = turn.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
+    pub(super) fn open_own_read(&mut self, step: &Step<'_>, row: &Row) -> JobId {
+        let deadline = step.now.monotonic + Duration::from_millis(DEADLINE_DEFAULT_MS);
         let request = Request::new(Command::Get(row.clone()), Level::Strong, deadline);
         self.open_job(Requester::Recovery, request)
     }

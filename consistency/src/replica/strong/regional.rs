@@ -15,7 +15,7 @@ use crate::record::Change;
 use crate::register::StrongValue;
 use crate::register::intent::IntentStep;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::request::Level;
 use crate::unstable::{Reason, Refusal, Request};
 use crate::value::State;
@@ -85,11 +85,11 @@ impl Replica {
 
     /// Issues the timestamp of an entry with this state. The regional writes of a batch have consecutive timestamps, which can be a few
     /// ticks ahead of the clock.
-    pub(super) fn entry_time(&mut self, turn: &Turn<'_>, state: &State) -> Hlc {
+    pub(super) fn entry_time(&mut self, step: &Step<'_>, state: &State) -> Hlc {
         if let Some(stamp) = state.stamp().filter(|it| it.is_regional()) {
             self.clock.raise(stamp.hlc);
         }
-        self.clock.tick(turn.now)
+        self.clock.tick(step.now)
     }
 
     /// Whether the voters of each regional shard of this node have confirmed its store. No other region has seen its votes there.
@@ -125,7 +125,7 @@ impl Replica {
     /// Gives an unknown outcome to the retries of the requests from before `lost`, because this region may have lost their IDs.
     pub(crate) fn reject_lost_request_ids(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         lost: Hlc,
     ) {
@@ -134,18 +134,18 @@ impl Replica {
             && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks)
         {
             watermarks.slots.issued = watermarks.slots.issued.max(lost);
-            self.keep_watermarks(turn, shard, watermarks);
+            self.keep_watermarks(step, shard, watermarks);
         }
     }
 
     /// Handles a new placement. A regional shard may be moving to replicas that have no predecessor in their region to copy votes from.
-    pub(crate) fn note_regional_placement(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn note_regional_placement(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let is_gone = |set: &ReplicaSet| set.nodes.iter().all(|it| self.moves().gives_up(*it));
         let held = self.shards.get(&shard).filter(|_| self.is_regional(shard));
         let sets = held.and_then(|it| it.placement.sets_near(self.me.node));
         if sets.is_some_and(|it| it.old.as_ref().is_none_or(is_gone)) {
-            let now = self.clock.moment(turn.now);
-            self.reject_lost_request_ids(turn, shard, now);
+            let now = self.clock.moment(step.now);
+            self.reject_lost_request_ids(step, shard, now);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::register::Expect;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
 use crate::unstable::{Action, Operation, Outcome};
 use crate::value::State;
@@ -22,7 +22,7 @@ impl Replica {
     /// Adds the writes of a chosen batch to the conflict log, if the chosen value has replaced them without having seen them.
     pub(super) fn record_unlogged_losers(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         batch: &OpenBatch,
         proposal: &BatchProposal,
@@ -33,7 +33,7 @@ impl Replica {
         let Some(winner) = &proposal.value.state else {
             return;
         };
-        let found = self.clock.moment(turn.now);
+        let found = self.clock.moment(step.now);
         // The log ignores a write if it has a later write of the same node, so start with the last write.
         for (operation, outcome) in batch.operations.iter().zip(&proposal.outcomes).rev() {
             if let Some(write) = regional_write(operation, outcome)
@@ -41,7 +41,7 @@ impl Replica {
             {
                 // `write` lacks its causal history, so it cannot show that an earlier conflict is obsolete.
                 self.maintenance
-                    .keep_conflict(turn, &conflict, [winner, winner]);
+                    .keep_conflict(step, &conflict, [winner, winner]);
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::summaries::SummaryAudit;
 
 /// The decoded tables of recently used rows. The mutex lets a read fill the cache through `&self`, and is never contended.
@@ -54,24 +54,24 @@ impl Replica {
     /// The accepted value of a row, with all of its request IDs.
     pub(crate) fn load_accepted(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
     ) -> Result<Option<Accepted>, Damaged> {
-        let record = turn.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))?;
-        let accepted = record.map(|it| self.decode_accepted(turn, row, &it));
+        let record = step.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))?;
+        let accepted = record.map(|it| self.decode_accepted(step, row, &it));
         accepted.transpose()
     }
 
     /// Like [`Replica::load_accepted`], for a record that the caller has already read.
     pub(crate) fn decode_accepted(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         record: &Bytes,
     ) -> Result<Accepted, Damaged> {
         let mut accepted = Accepted::from_slot_record(record).map_err(|e| damaged_slot(row, &e))?;
         if let Some(paging) = Paging::of_record(record) {
-            let table = self.load_request_ids(turn, row, paging)?;
+            let table = self.load_request_ids(step, row, paging)?;
             Arc::make_mut(&mut accepted.value).replace_request_ids(table);
         }
         Ok(accepted)
@@ -79,14 +79,14 @@ impl Replica {
 
     fn load_request_ids(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         paging: Paging,
     ) -> Result<RequestIds, Damaged> {
         if let Some(table) = self.strong.tables.get(row, paging) {
             return Ok(table);
         }
-        let table = read_pages(row, paging, |key| turn.get(Family::Slot, key))?;
+        let table = read_pages(row, paging, |key| step.get(Family::Slot, key))?;
         self.strong.tables.insert(row, table.clone());
         Ok(table)
     }
@@ -94,27 +94,27 @@ impl Replica {
     /// Stores an accepted value. Writes only the pages of request IDs that have changed.
     pub(crate) fn write_accepted(
         &self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         row: &Row,
         ballot: Ballot,
         value: &Arc<StrongValue>,
     ) {
         let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
-        turn.keep_replaced_vote(&key);
-        let before = stored_paging(turn, &key);
+        step.keep_replaced_vote(&key);
+        let before = stored_paging(step, &key);
         let may_page = self.allows(Capability::PagedRequestIds)
             || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
         let paging = Paging::of_table(table, self.batches.request_ids_per_page);
         let Some(paging) = paging.filter(|_| may_page) else {
-            delete_pages(turn, row, before, 0);
+            delete_pages(step, row, before, 0);
             let value = value.clone();
-            turn.store(Family::Slot, key, &Accepted { ballot, value });
+            step.store(Family::Slot, key, &Accepted { ballot, value });
             return;
         };
-        delete_pages(turn, row, before, paging.pages);
+        delete_pages(step, row, before, paging.pages);
         // If the stored pages are unreadable or have another layout, all pages are replaced.
         let same_layout = before.filter(|it| it.pages == paging.pages);
-        let stored = same_layout.and_then(|it| self.load_request_ids(turn, row, it).ok());
+        let stored = same_layout.and_then(|it| self.load_request_ids(step, row, it).ok());
         let mut changed = match &stored {
             Some(stored) => paging.changed_pages(table, stored),
             None => (0..paging.pages).collect(),
@@ -123,9 +123,9 @@ impl Replica {
             changed.pop_first();
         }
         for (page, record) in paging.encode_pages(table, &changed) {
-            turn.put(Family::Slot, page_key(row, page), record);
+            step.put(Family::Slot, page_key(row, page), record);
         }
-        turn.put(Family::Slot, key, paging.head(ballot, value));
+        step.put(Family::Slot, key, paging.head(ballot, value));
         self.strong.tables.insert(row, table.clone());
     }
 
@@ -143,9 +143,9 @@ impl Replica {
     }
 
     /// Deletes the pages of a row's accepted value. The caller deletes the head afterwards.
-    pub(crate) fn delete_request_ids(&self, turn: &mut Turn<'_>, row: &Row) {
-        let paging = stored_paging(turn, &layout::slot(row, layout::ACCEPTED));
-        delete_pages(turn, row, paging, 0);
+    pub(crate) fn delete_request_ids(&self, step: &mut Step<'_>, row: &Row) {
+        let paging = stored_paging(step, &layout::slot(row, layout::ACCEPTED));
+        delete_pages(step, row, paging, 0);
     }
 
     /// Prefetches the pages that belong to a stored accepted value, unless their table is cached.
@@ -197,14 +197,14 @@ impl Replica {
 
 /// The page count and digest in the head record under `key`, if the value has pages. Read errors are ignored, because callers have loaded
 /// the same record in this step and have reported any damage.
-fn stored_paging(turn: &Turn<'_>, key: &Bytes) -> Option<Paging> {
-    Paging::of_record(&turn.get(Family::Slot, key).ok()??)
+fn stored_paging(step: &Step<'_>, key: &Bytes) -> Option<Paging> {
+    Paging::of_record(&step.get(Family::Slot, key).ok()??)
 }
 
 /// Deletes the stored pages except for the first `kept`.
-fn delete_pages(turn: &mut Turn<'_>, row: &Row, stored: Option<Paging>, kept: u8) {
+fn delete_pages(step: &mut Step<'_>, row: &Row, stored: Option<Paging>, kept: u8) {
     for page in kept..stored.map_or(0, |it| it.pages) {
-        turn.delete(Family::Slot, page_key(row, page));
+        step.delete(Family::Slot, page_key(row, page));
     }
 }
 

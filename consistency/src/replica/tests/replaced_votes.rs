@@ -8,13 +8,13 @@ use crate::register::acceptor::Accepted;
 /// Accepts ballots with these numbers for one row in one step, and returns the step's writes.
 fn accept_in_one_step(replica: &mut Replica, numbers: &[u64]) -> Vec<Write> {
     let (row, value) = (row(), Arc::new(StrongValue::default()));
-    let mut turn = Turn::new(Now::default(), &EmptyStore);
-    turn.reuse(std::mem::take(&mut replica.buffers));
+    let mut step = Step::new(Now::default(), &EmptyStore);
+    step.reuse(std::mem::take(&mut replica.buffers));
     for &n in numbers {
-        replica.store_accepted(&mut turn, &row, Ballot { n, origin: PEER }, &value);
+        replica.store_accepted(&mut step, &row, Ballot { n, origin: PEER }, &value);
     }
     let mut effects = Vec::new();
-    replica.buffers = turn.finish(1, &mut effects);
+    replica.buffers = step.finish(1, &mut effects);
     let Some(Effect::Persist(writes)) = effects.into_iter().next() else {
         panic!("the step wrote nothing");
     };

@@ -25,7 +25,7 @@ use crate::record::Entry;
 use crate::unstable::{HistoryRequest, HistoryRun};
 use crate::version::Seq;
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, damaged};
 
 /// The minimum size of a page in bytes. A history can be much larger than the shard's rows, so smaller pages would need too many round
@@ -41,7 +41,7 @@ impl Replica {
     /// the node may be the shard's only replica.
     pub(crate) fn read_history(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         request: &HistoryRequest,
     ) -> Vec<HistoryRun> {
@@ -50,7 +50,7 @@ impl Replica {
         for mut next in self.sendable_history(shard, request) {
             while room > 0
                 && let Some(run) =
-                    self.read_history_run(turn, shard, next, request.since, room, &mut damage)
+                    self.read_history_run(step, shard, next, request.since, room, &mut damage)
             {
                 room = room.saturating_sub(run.bytes());
                 next.seq = run.begin.0;
@@ -58,7 +58,7 @@ impl Replica {
             }
         }
         if damage.is_some() {
-            turn.note(Note::DamageMet);
+            step.note(Note::DamageMet);
             self.damage = damage;
         }
         runs
@@ -117,7 +117,7 @@ impl Replica {
     /// about `room` bytes. If it stops at a damaged entry, it sets `damage`.
     fn read_history_run(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         newest: Prefix,
         since: Hlc,
@@ -155,7 +155,7 @@ impl Replica {
             ControlFlow::Continue(())
         };
         if let Err(error) =
-            turn.scan_ordered(Family::Log, &from, &to, Order::Descending, &mut visit)
+            step.scan_ordered(Family::Log, &from, &to, Order::Descending, &mut visit)
         {
             *damage = Some(error);
         }
@@ -193,7 +193,7 @@ impl Replica {
     /// Stores the runs that end exactly where the history of their log begins, and ignores the others.
     pub(crate) fn extend_history(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         runs: Vec<HistoryRun>,
     ) {
@@ -205,14 +205,14 @@ impl Replica {
             if run.begin.0.checked_add(run.entries.len() as Seq) != Some(newest) {
                 continue;
             }
-            history.prepend(shard, &run, Hlc::from_ms(turn.now.wall_ms));
+            history.prepend(shard, &run, Hlc::from_ms(step.now.wall_ms));
             // Writes in ascending order need no sorting.
             for (before, record) in (run.begin.0..newest).zip(run.entries.into_iter().rev()) {
                 let seq = before + 1;
-                turn.put(Family::Log, layout::entry(shard, run.origin, seq), record);
+                step.put(Family::Log, layout::entry(shard, run.origin, seq), record);
             }
         }
-        history.store(turn);
+        history.store(step);
     }
 }
 

@@ -21,7 +21,7 @@ use crate::port::{Damaged, Family, Reader};
 use crate::unstable::Capability;
 
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 
 /// An upper bound for the random amount that [`next_start`](crate::replica::next_start) adds to the time, in milliseconds.
@@ -100,7 +100,7 @@ impl Replica {
     /// Adopts the horizons of a replica from which this node copies a shard's history.
     pub(crate) fn inherit_horizons(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         cluster: Hlc,
         of_shard: Hlc,
@@ -111,11 +111,11 @@ impl Replica {
             let known = current.shards.entry(shard).or_default();
             *known = of_shard.max(*known);
         }
-        self.update_horizons(turn);
+        self.update_horizons(step);
     }
 
     /// Updates the horizons with what this node has learned, and stores them if they have changed.
-    pub(super) fn update_horizons(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn update_horizons(&mut self, step: &mut Step<'_>) {
         let (cluster, is_lost) = (self.cluster_horizon(), self.is_lost());
         let (me, may_store) = (self.me.node, self.allows(Capability::HistoryTransfer));
         let horizons = &mut self.logs.history.horizons;
@@ -134,7 +134,7 @@ impl Replica {
             }
         }
         if may_store && horizons.current != horizons.stored {
-            turn.store(Family::Meta, layout::HORIZON.into(), &horizons.current);
+            step.store(Family::Meta, layout::HORIZON.into(), &horizons.current);
             horizons.stored.clone_from(&horizons.current);
         }
     }

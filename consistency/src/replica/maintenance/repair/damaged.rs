@@ -23,7 +23,7 @@ use crate::port::Family;
 use crate::record::{Entry, Record};
 use crate::replica::Replica;
 use crate::replica::indexes::IndexedValue;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::version::{Origin, Seq};
 
 /// The rows whose local records are damaged.
@@ -62,8 +62,8 @@ impl Replica {
     }
 
     /// Requests damaged rows. Each retry goes to the next peer.
-    pub(super) fn fetch_damaged(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(super) fn fetch_damaged(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         if self.maintenance.repairs.damaged.rows.is_empty()
             || now < self.maintenance.repairs.damaged.request_at
         {
@@ -96,12 +96,12 @@ impl Replica {
             }
         }
         for ((node, _), rows) in requests {
-            self.send_repair_message(turn, node, Repair::Fetch { rows });
+            self.send_repair_message(step, node, Repair::Fetch { rows });
         }
     }
 
     /// Sends this node's copies of these rows to a peer whose own records of them are damaged.
-    pub(super) fn on_fetch(&mut self, turn: &mut Turn<'_>, from: NodeId, rows: Vec<Row>) {
+    pub(super) fn on_fetch(&mut self, step: &mut Step<'_>, from: NodeId, rows: Vec<Row>) {
         let Some(shard) = rows.first().map(Row::shard) else {
             return;
         };
@@ -115,14 +115,14 @@ impl Replica {
         let mut room = self.batches.caps.fetched_bytes;
         let mut sent = Vec::new();
         for row in rows.into_iter().filter(|row| row.shard() == shard) {
-            match turn.get(Family::Data, row.as_bytes()) {
+            match step.get(Family::Data, row.as_bytes()) {
                 Ok(record) => {
                     let record = record.unwrap_or_default();
                     room = room.saturating_sub(record.len());
                     sent.push((row, record));
                 }
                 Err(damage) => {
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                 }
             }
             if room == 0 {
@@ -134,13 +134,13 @@ impl Replica {
             ends,
             retired: self.retired_in(shard),
         };
-        self.send_repair_message(turn, from, answer);
+        self.send_repair_message(step, from, answer);
     }
 
     /// Handles a peer's copies of rows that are damaged here.
     pub(super) fn on_fetched(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         rows: Vec<(Row, Bytes)>,
         ends: &[End],
@@ -157,26 +157,26 @@ impl Replica {
                 continue;
             }
             // Prefer the local record if it is readable after all, for example because an intact copy is still in memory.
-            let whole = match self.record(turn, &row) {
+            let whole = match self.record(step, &row) {
                 Ok(mine) => Some(mine),
-                Err(_) => self.rebuilt(turn, &row, &record, &ends, retired),
+                Err(_) => self.rebuilt(step, &row, &record, &ends, retired),
             };
             // The next attempt queries another peer.
             let Some(record) = whole else {
                 continue;
             };
-            self.store_row(turn, &row, IndexedValue::default(), record.as_ref());
+            self.store_row(step, &row, IndexedValue::default(), record.as_ref());
             if let Some(record) = &record {
-                self.note_copied_row(turn, &row, record);
-                self.note_replaced_row(turn, &row, record.chosen);
+                self.note_copied_row(step, &row, record);
+                self.note_replaced_row(step, &row, record.chosen);
             }
             if !self.rules.broken(Mutant::DamagedRowKeepsEntry) {
-                self.indexes.sweep_after_damage(turn, row.shard().keyspace);
+                self.indexes.sweep_after_damage(step, row.shard().keyspace);
             }
             // The peer's row may be older than this node's accepted value.
             self.strong.distrust_unsettled();
             self.maintenance.repairs.damaged.rows.remove(&row);
-            self.count_repaired_row(turn, from);
+            self.count_repaired_row(step, from);
         }
     }
 
@@ -184,7 +184,7 @@ impl Replica {
     /// local logs lack the necessary entries.
     fn rebuilt(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         theirs: &Bytes,
         ends: &BTreeMap<Origin, Seq>,
@@ -209,7 +209,7 @@ impl Replica {
             record.chosen = self.own_ballot(shard, record.chosen);
             // This replica may have retired the tombstone before the peer did. The tombstone must stay retired, or it
             // would win over a new write to the row.
-            let is_old = |since| since < turn.now.oldest_kept(self.retention.deleted);
+            let is_old = |since| since < step.now.oldest_kept(self.retention.deleted);
             record.retired |= their_retired < retired
                 && record.ends().is_some_and(is_old)
                 && !self.rules.broken(Mutant::HealedUnretired);
@@ -229,7 +229,7 @@ impl Replica {
             let region = self.topology.region_of(origin.node)?;
             for seq in log.applied - rest + 1..=log.applied {
                 let name = layout::entry(shard, *origin, seq);
-                let entry: Entry = turn.load(Family::Log, &name).ok()??;
+                let entry: Entry = step.load(Family::Log, &name).ok()??;
                 for change in entry.changes.iter().filter(|change| change.row == *row) {
                     if entry.hlc_of(change) <= retired {
                         // Tombstone collection may have retired the row after this entry. The logs do not record that, so replaying them

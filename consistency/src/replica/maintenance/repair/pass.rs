@@ -16,7 +16,7 @@ use crate::mutants::Rules;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::replica::BatchSizes;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::range_after;
 use crate::sketch::{Item, Secret, Symbols};
 
@@ -139,9 +139,9 @@ impl Pass {
     ///
     /// # Errors
     /// [`Damaged`] if a row is damaged. The next step continues after that row. If its key is unknown, the scan cannot continue.
-    pub(super) fn step(
+    pub(super) fn advance(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         sizes: &BatchSizes,
         rules: Rules,
         retired_in: &dyn Fn(ShardId) -> Hlc,
@@ -151,7 +151,7 @@ impl Pass {
             let Some(shard) = self.shards.front().copied() else {
                 return Ok(true);
             };
-            if self.read(turn, shard, retired_in(shard), rules, &mut rows, &mut room)? {
+            if self.read(step, shard, retired_in(shard), rules, &mut rows, &mut room)? {
                 return Ok(false);
             }
             self.shards.pop_front();
@@ -163,7 +163,7 @@ impl Pass {
     /// Reads rows of a shard until the budget is used up. Returns whether the shard has more rows.
     fn read(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         retired: Hlc,
         rules: Rules,
@@ -174,7 +174,7 @@ impl Pass {
             return Ok(false);
         };
         let (mut more, mut failed) = (false, None);
-        let scanned = turn.scan(Family::Data, &from, &to, &mut |key, value| {
+        let scanned = step.scan(Family::Data, &from, &to, &mut |key, value| {
             if *rows == 0 || *room == 0 {
                 more = true;
                 return ControlFlow::Break(());

@@ -26,7 +26,7 @@ use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
 use super::rosters::RosterState;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_run;
 use crate::replica::{Replica, Standing};
 
@@ -70,10 +70,10 @@ pub(crate) struct DeferredAccept {
 
 impl Replica {
     /// Proposes the next roster for each of this node's replica sets in which a change is due.
-    pub(crate) fn propose_rosters(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn propose_rosters(&mut self, step: &mut Step<'_>) {
         for set in self.own_sets() {
-            if let Some(want) = self.due(turn.now.monotonic, &set) {
-                self.propose_roster(turn, &set, want);
+            if let Some(want) = self.due(step.now.monotonic, &set) {
+                self.propose_roster(step, &set, want);
             }
         }
     }
@@ -141,15 +141,15 @@ impl Replica {
         roster.may_close(node) || broken
     }
 
-    fn propose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, want: RosterChange) {
-        let ballot = self.fresh_ballot(turn);
+    fn propose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet, want: RosterChange) {
+        let ballot = self.fresh_ballot(step);
         let me = self.me.node;
         let Some(kept) = self.membership.rosters.kept.get_mut(set) else {
             return;
         };
         kept.proposal = Some(RosterProposal {
             ballot,
-            since: turn.now.monotonic,
+            since: step.now.monotonic,
             want,
             promised: BTreeMap::new(),
             held: Ends::new(),
@@ -160,11 +160,11 @@ impl Replica {
         // The proposer promises last, because a promise makes a replica reject the suspected node's entries. No replica then rejects those
         // entries while the other replicas can still hear that node.
         for node in set.nodes.iter().filter(|node| **node != me) {
-            self.send_roster_prepare(turn, set, *node);
+            self.send_roster_prepare(step, set, *node);
         }
     }
 
-    fn send_roster_prepare(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet, to: NodeId) {
+    fn send_roster_prepare(&mut self, step: &mut Step<'_>, set: &ReplicaSet, to: NodeId) {
         let me = self.me.node;
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
@@ -186,11 +186,11 @@ impl Replica {
                 closing,
             },
         };
-        self.send(turn, to, Message::Roster(prepare));
+        self.send(step, to, Message::Roster(prepare));
     }
 
     /// Handles a roster message from another replica in this region.
-    pub(crate) fn on_decree(&mut self, turn: &mut Turn<'_>, from: NodeId, decree: Decree) {
+    pub(crate) fn on_decree(&mut self, step: &mut Step<'_>, from: NodeId, decree: Decree) {
         if !self.is_near(from) {
             return;
         }
@@ -200,23 +200,23 @@ impl Replica {
                 known,
                 closing,
             } => {
-                self.learn_roster(turn, &known);
-                if !closing.is_some_and(|it| self.can_reach_suspect(turn.now.monotonic, from, it)) {
-                    self.on_roster_prepare(turn, from, ballot, &known, closing.as_slice());
+                self.learn_roster(step, &known);
+                if !closing.is_some_and(|it| self.can_reach_suspect(step.now.monotonic, from, it)) {
+                    self.on_roster_prepare(step, from, ballot, &known, closing.as_slice());
                 }
             }
             Decree::Last { ballot, known } => {
-                self.learn_roster(turn, &known);
-                self.on_roster_prepare(turn, from, ballot, &known, &known.set().nodes);
+                self.learn_roster(step, &known);
+                self.on_roster_prepare(step, from, ballot, &known, &known.set().nodes);
             }
             Decree::Promised {
                 ballot,
                 accepted,
                 held,
-            } => self.on_roster_promised(turn, from, ballot, accepted, held),
+            } => self.on_roster_promised(step, from, ballot, accepted, held),
             Decree::Accept { ballot, roster } => {
                 self.on_roster_accept(
-                    turn,
+                    step,
                     DeferredAccept {
                         from,
                         ballot,
@@ -224,17 +224,17 @@ impl Replica {
                     },
                 );
             }
-            Decree::Accepted { ballot } => self.on_roster_accepted(turn, from, ballot),
+            Decree::Accepted { ballot } => self.on_roster_accepted(step, from, ballot),
             Decree::Refused {
                 ballot,
                 promised,
                 known,
             } => {
-                self.learn_roster(turn, &known);
-                self.on_roster_refused(turn, ballot, promised);
+                self.learn_roster(step, &known);
+                self.on_roster_refused(step, ballot, promised);
             }
-            Decree::Lacks { held } => self.on_lacks(turn, from, &held),
-            Decree::Tails { tails } => self.on_tails(turn, tails),
+            Decree::Lacks { held } => self.on_lacks(step, from, &held),
+            Decree::Tails { tails } => self.on_tails(step, tails),
             Decree::Fenced { shard, term } => {
                 let own = self.roster_term(shard);
                 let set = self.own_set(shard).filter(|_| own <= term).cloned();
@@ -255,7 +255,7 @@ impl Replica {
 
     fn on_roster_prepare(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         ballot: Ballot,
         proposed: &Roster,
@@ -275,25 +275,25 @@ impl Replica {
         let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
             Ok(accepted) => accepted,
             Err(nack) => {
-                self.refuse_roster(turn, from, ballot, nack.promised, known);
+                self.refuse_roster(step, from, ballot, nack.promised, known);
                 return;
             }
         };
-        self.store_acceptor(turn, &set);
+        self.store_acceptor(step, &set);
         let held = self.open_logs(&set, closing);
         let promised = Decree::Promised {
             ballot,
             accepted,
             held,
         };
-        self.send(turn, from, Message::Roster(promised));
+        self.send(step, from, Message::Roster(promised));
     }
 
     /// Promises a ballot for the next roster of a set, regardless of its content. Proposals under lower ballots then fail, unless this
     /// replica has already accepted them. Returns the resulting acceptor state.
     pub(crate) fn promise_next_roster(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         set: ReplicaSet,
         ballot: Ballot,
     ) -> Option<Acceptor> {
@@ -301,14 +301,14 @@ impl Replica {
         if kept.acceptor.promised < ballot {
             kept.acceptor.promised = ballot;
             kept.proposal = kept.proposal.take().filter(|it| it.ballot > ballot);
-            self.store_acceptor(turn, &set);
+            self.store_acceptor(step, &set);
         }
         Some(self.membership.rosters.kept.get(&set)?.acceptor.clone())
     }
 
     /// Makes this node's own acceptor durably reject the entries of its current term. The node then proposes a roster that ends its earlier
     /// logs and lets it start new ones.
-    pub(crate) fn fence_own_logs(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn fence_own_logs(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
             if let Some(kept) = self
@@ -320,28 +320,28 @@ impl Replica {
             {
                 let fence = kept.acceptor.fences.entry(me).or_default();
                 *fence = (*fence).max(kept.known.version());
-                self.store_acceptor(turn, &set);
+                self.store_acceptor(step, &set);
             }
         }
     }
 
     /// Merges the promises, accepted roster and fences of another replica in this region into the local acceptor. A *fence* is a promise to
     /// reject the entries of a node's term.
-    pub(crate) fn join_acceptor(&mut self, turn: &mut Turn<'_>, set: ReplicaSet, other: &Acceptor) {
+    pub(crate) fn join_acceptor(&mut self, step: &mut Step<'_>, set: ReplicaSet, other: &Acceptor) {
         if let Some(kept) = self.membership.rosters.kept.get_mut(&set) {
             let before = kept.acceptor.clone();
             kept.acceptor.join(other);
             let known = kept.known.clone();
             kept.acceptor.learn(&known);
             if kept.acceptor != before {
-                self.store_acceptor(turn, &set);
+                self.store_acceptor(step, &set);
             }
         }
     }
 
     fn refuse_roster(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         to: NodeId,
         ballot: Ballot,
         promised: Ballot,
@@ -352,7 +352,7 @@ impl Replica {
             promised,
             known,
         };
-        self.send(turn, to, Message::Roster(refused));
+        self.send(step, to, Message::Roster(refused));
     }
 
     /// The position up to which this node has stored each log of the writers in `of`. Omits the logs that have ended.
@@ -374,7 +374,7 @@ impl Replica {
 
     fn on_roster_promised(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         ballot: Ballot,
         accepted: Option<(Ballot, Arc<Roster>)>,
@@ -400,14 +400,14 @@ impl Replica {
             _ => majority(set.nodes.len()),
         };
         if counted >= needed {
-            self.choose_roster(turn, &set);
+            self.choose_roster(step, &set);
         } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
-            self.send_roster_prepare(turn, &set, me);
+            self.send_roster_prepare(step, &set, me);
         }
     }
 
     /// Selects the roster after a majority has promised: the newest accepted roster if there is one, otherwise the proposer's own.
-    fn choose_roster(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+    fn choose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
@@ -429,8 +429,8 @@ impl Replica {
             }
         }
         // Store the peers' store sequences (their counts of writes), so that this node notices if a peer later loses its promise.
-        self.store_all_seen(turn);
-        self.send_roster_accept(turn, set);
+        self.store_all_seen(step);
+        self.send_roster_accept(step, set);
     }
 
     /// The roster that the proposer wants, or `None` if that change is not possible.
@@ -483,7 +483,7 @@ impl Replica {
     }
 
     /// Sends accept requests for the proposed roster to all replicas, once this node has the entries up to its ends.
-    fn send_roster_accept(&mut self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+    fn send_roster_accept(&mut self, step: &mut Step<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
@@ -501,7 +501,7 @@ impl Replica {
                 .filter(|node| **node != self.me.node);
             for node in others.copied().collect::<Vec<_>>() {
                 let held = held.clone();
-                self.send(turn, node, Message::Roster(Decree::Lacks { held }));
+                self.send(step, node, Message::Roster(Decree::Lacks { held }));
             }
             return;
         }
@@ -513,11 +513,11 @@ impl Replica {
         for node in &set.nodes {
             let roster = roster.clone();
             let accept = Decree::Accept { ballot, roster };
-            self.send(turn, *node, Message::Roster(accept));
+            self.send(step, *node, Message::Roster(accept));
         }
     }
 
-    fn on_roster_accept(&mut self, turn: &mut Turn<'_>, request: DeferredAccept) {
+    fn on_roster_accept(&mut self, step: &mut Step<'_>, request: DeferredAccept) {
         let set = request.roster.set();
         if !self.votes() {
             return;
@@ -528,15 +528,15 @@ impl Replica {
         let known = kept.known.clone();
         let (ballot, version) = (request.ballot, request.roster.version());
         if let Err(nack) = kept.acceptor.check(ballot, version, &known) {
-            self.refuse_roster(turn, request.from, ballot, nack.promised, known);
+            self.refuse_roster(step, request.from, ballot, nack.promised, known);
             return;
         }
         let held = self.lacking(&known, &request.roster);
         let whole = held.is_empty();
         if !whole {
-            self.send(turn, request.from, Message::Roster(Decree::Lacks { held }));
+            self.send(step, request.from, Message::Roster(Decree::Lacks { held }));
         }
-        let accepted_at = (turn.now.monotonic, self.clock.last());
+        let accepted_at = (step.now.monotonic, self.clock.last());
         let Some(kept) = self.membership.rosters.kept.get_mut(&set) else {
             return;
         };
@@ -552,20 +552,20 @@ impl Replica {
             return;
         }
         kept.accepted_at = accepted_at;
-        self.store_acceptor(turn, &set);
+        self.store_acceptor(step, &set);
         // This node's earlier reports of its log positions did not mention this roster. Skip a number in the numbered pushes of log entries
         // to each peer, so that peers see a gap and do not combine those reports with later pushes.
         for peer in self.peers.values_mut() {
             peer.skip_push();
         }
         self.send(
-            turn,
+            step,
             request.from,
             Message::Roster(Decree::Accepted { ballot }),
         );
     }
 
-    fn on_roster_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
+    fn on_roster_accepted(&mut self, step: &mut Step<'_>, from: NodeId, ballot: Ballot) {
         let Some((set, kept)) = self.proposing(ballot) else {
             return;
         };
@@ -577,18 +577,18 @@ impl Replica {
         let Some(roster) = proposal.roster.clone().filter(|_| chosen) else {
             return;
         };
-        self.learn_roster(turn, &roster);
+        self.learn_roster(step, &roster);
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
-        self.schedule_heartbeats(turn);
+        self.schedule_heartbeats(step);
     }
 
     /// Handles a rejected proposal. Either another replica decides the roster, or this node retries with a higher ballot.
-    fn on_roster_refused(&mut self, turn: &Turn<'_>, ballot: Ballot, promised: Ballot) {
+    fn on_roster_refused(&mut self, step: &Step<'_>, ballot: Ballot, promised: Ballot) {
         let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         if let Some((_, kept)) = self.proposing(ballot).filter(|_| promised > ballot) {
             kept.proposal = None;
             kept.pause_until = now + pause;
@@ -596,7 +596,7 @@ impl Replica {
     }
 
     /// Sends the entries after these positions, committed or not, to a replica that lacks them.
-    fn on_lacks(&mut self, turn: &mut Turn<'_>, from: NodeId, lacking: &Ends) {
+    fn on_lacks(&mut self, step: &mut Step<'_>, from: NodeId, lacking: &Ends) {
         let mut budget = self.batches.pull_bytes;
         let mut tails = Vec::new();
         for ((shard, origin), held) in lacking {
@@ -607,10 +607,10 @@ impl Replica {
             let Some(log) = log.filter(|log| log.logged > *held && budget > 0).copied() else {
                 continue;
             };
-            let run = match read_run(turn, *shard, *origin, held + 1..=log.logged, &mut budget) {
+            let run = match read_run(step, *shard, *origin, held + 1..=log.logged, &mut budget) {
                 Ok(run) => run,
                 Err(damage) => {
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                     return;
                 }
             };
@@ -627,12 +627,12 @@ impl Replica {
             });
         }
         if !tails.is_empty() {
-            self.send(turn, from, Message::Roster(Decree::Tails { tails }));
+            self.send(step, from, Message::Roster(Decree::Tails { tails }));
         }
     }
 
     /// Stores entries of logs that are being ended, which a replica needs before it accepts their ends. Does not acknowledge them.
-    fn on_tails(&mut self, turn: &mut Turn<'_>, tails: Vec<Tail>) {
+    fn on_tails(&mut self, step: &mut Step<'_>, tails: Vec<Tail>) {
         let shards: BTreeSet<ShardId> = tails.iter().map(|tail| tail.shard).collect();
         for tail in tails {
             let Tail {
@@ -657,16 +657,16 @@ impl Replica {
                 first,
                 entries,
             };
-            self.take_run(turn, shard, run, 0);
+            self.take_run(step, shard, run, 0);
         }
         let sets = shards
             .into_iter()
             .filter_map(|it| self.own_set(it).cloned());
         for set in sets.collect::<BTreeSet<_>>() {
-            self.send_roster_accept(turn, &set);
+            self.send_roster_accept(step, &set);
             let kept = self.membership.rosters.kept.get_mut(&set);
             if let Some(waits) = kept.and_then(|kept| kept.waits.take()) {
-                self.on_roster_accept(turn, waits);
+                self.on_roster_accept(step, waits);
             }
         }
     }

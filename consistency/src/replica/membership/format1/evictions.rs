@@ -17,7 +17,7 @@ use crate::message::Heartbeat;
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// The evictions that peers have reported in heartbeats.
 #[derive(Debug, Default)]
@@ -29,9 +29,9 @@ pub(crate) struct ReportedEvictions {
 }
 
 impl Replica {
-    pub(crate) fn evict_in_format_1(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
-        self.learn_eviction(turn, eviction);
-        self.send_heartbeats_now(turn);
+    pub(crate) fn evict_in_format_1(&mut self, step: &mut Step<'_>, eviction: Eviction) {
+        self.learn_eviction(step, eviction);
+        self.send_heartbeats_now(step);
     }
 
     /// The evictions that are not in the configuration. If there are any, also returns the nodes whose stores were created after an
@@ -60,14 +60,14 @@ impl Replica {
     /// Handles the undecided evictions in a peer's heartbeat.
     pub(crate) fn on_undecided_evictions(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
     ) {
         // Record the reports that a node's store was created after an eviction. Skip the reports with `merged` set, because they report
         // other facts (see `Renewed::merged`).
         for it in heartbeat.renewed.iter().filter(|it| !it.merged) {
-            self.raise_renewed(turn, it.node, it.at);
+            self.raise_renewed(step, it.node, it.at);
         }
         let evictions = &heartbeat.evicted[..];
         let mine = evictions.iter().find(|it| it.region == self.me.region);
@@ -83,11 +83,11 @@ impl Replica {
             // accepts reports from every peer.
             let counts =
                 heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
-            if counts && self.may_adopt_eviction(turn, from, eviction, evictions) {
-                self.learn_eviction(turn, eviction);
+            if counts && self.may_adopt_eviction(step, from, eviction, evictions) {
+                self.learn_eviction(step, eviction);
             }
             if !self.is_outdated(from) {
-                self.raise_known(turn, eviction);
+                self.raise_known(step, eviction);
             }
         }
     }
@@ -98,7 +98,7 @@ impl Replica {
     /// - No configuration exists yet, and a quorum reports the eviction. The peer's evictions then replace the known evictions.
     fn may_adopt_eviction(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         eviction: Eviction,
         all: &[Eviction],
@@ -126,26 +126,26 @@ impl Replica {
         if !self.all_voters().all(|voters| voters.reached(has_reported)) {
             return false;
         }
-        self.take_over(turn, all.iter().copied());
+        self.take_over(step, all.iter().copied());
         true
     }
 
     /// Keeps only the evictions in the configuration, if the additional evictions from heartbeats would leave a shard without a quorum.
-    pub(crate) fn yield_to_decided(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
+    pub(crate) fn yield_to_decided(&mut self, step: &mut Step<'_>, decided: &Evictions) {
         let stays = |node| !self.is_outdated(node);
         let yields = !self.undecided_evictions().0.is_empty() && !self.are_quorums(stays);
         if yields && !self.rules.broken(Mutant::HearsayOverDecision) {
-            self.take_over(turn, decided.regions.values().copied());
+            self.take_over(step, decided.regions.values().copied());
         }
     }
 
     /// Replaces all known evictions with these.
-    fn take_over(&mut self, turn: &mut Turn<'_>, evictions: impl Iterator<Item = Eviction>) {
+    fn take_over(&mut self, step: &mut Step<'_>, evictions: impl Iterator<Item = Eviction>) {
         for region in std::mem::take(&mut self.membership.evicted.known.regions).into_keys() {
-            turn.delete(Family::Meta, layout::evicted(region));
+            step.delete(Family::Meta, layout::evicted(region));
         }
         for eviction in evictions {
-            self.keep_eviction(turn, eviction);
+            self.keep_eviction(step, eviction);
         }
     }
 }

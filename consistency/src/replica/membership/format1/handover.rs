@@ -15,15 +15,15 @@ use crate::message::{
 };
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::Message;
 use crate::version::{Ballot, ShardEpoch};
 
 /// The requesting side.
 impl Replica {
-    pub(crate) fn fetch_in_format_1(&mut self, turn: &mut Turn<'_>, to: NodeId, fetch: Fetch) {
+    pub(crate) fn fetch_in_format_1(&mut self, step: &mut Step<'_>, to: NodeId, fetch: Fetch) {
         let Need::Votes(rejoin) = fetch.need else {
-            return self.pull_in_turn(turn, to, fetch.shard);
+            return self.pull_in_turn(step, to, fetch.shard);
         };
         let request = Readmit {
             shard: fetch.shard,
@@ -32,7 +32,7 @@ impl Replica {
             after: fetch.after,
             logs: rejoin.logs,
         };
-        self.send(turn, to, Message::Readmit(request));
+        self.send(step, to, Message::Readmit(request));
     }
 
     fn open_recovery_fetch(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
@@ -41,22 +41,22 @@ impl Replica {
     }
 
     /// Handles a pull that has returned all of a peer's data for a shard.
-    pub(crate) fn on_pulled_whole(&mut self, turn: &mut Turn<'_>, from: NodeId, shard: ShardId) {
+    pub(crate) fn on_pulled_whole(&mut self, step: &mut Step<'_>, from: NodeId, shard: ShardId) {
         if !self.may_configure()
             && self.is_hidden(shard)
             && let Some((round, _)) = self.open_recovery_fetch(shard, from)
         {
-            self.on_page(turn, from, Page::empty(shard, round, ShardEpoch::default()));
+            self.on_page(step, from, Page::empty(shard, round, ShardEpoch::default()));
         }
     }
 
-    pub(crate) fn on_handover(&mut self, turn: &mut Turn<'_>, from: NodeId, told: Handover) {
+    pub(crate) fn on_handover(&mut self, step: &mut Step<'_>, from: NodeId, told: Handover) {
         let fetch = self.open_recovery_fetch(told.shard, from);
         let fetch = fetch.filter(|(_, after)| **after == told.after && !self.is_hidden(told.shard));
         match fetch.map(|(round, _)| page_of(told, round)) {
-            Some(Ok(page)) => self.on_page(turn, from, page),
+            Some(Ok(page)) => self.on_page(step, from, page),
             // The page cannot be decoded. Drop it, because the request will be repeated.
-            Some(Err(_)) => turn.note(Note::DamageMet),
+            Some(Err(_)) => step.note(Note::DamageMet),
             None => {}
         }
     }
@@ -93,7 +93,7 @@ fn page_of(told: Handover, round: u64) -> Decoded<Page> {
 
 /// The side of the node that has the data.
 impl Replica {
-    pub(crate) fn on_readmit(&mut self, turn: &mut Turn<'_>, from: NodeId, request: Readmit) {
+    pub(crate) fn on_readmit(&mut self, step: &mut Step<'_>, from: NodeId, request: Readmit) {
         let fetch = Fetch {
             shard: request.shard,
             round: 0,
@@ -105,9 +105,9 @@ impl Replica {
             votes: Votes::Values,
             after: request.after,
         };
-        if let Some(page) = self.answer_fetch(turn, from, &fetch) {
+        if let Some(page) = self.answer_fetch(step, from, &fetch) {
             let told = handover_of(page, fetch.after);
-            self.send(turn, from, Message::Handover(told));
+            self.send(step, from, Message::Handover(told));
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::{LogState, Shard};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::roster::{Acceptor, Gap, REPLICAS_MIN, ReplicaSet, Roster, Version, longest};
 use crate::version::{Origin, Seq};
@@ -249,7 +249,7 @@ impl Replica {
     /// `told`, which peers know of but may have no entries from.
     pub(crate) fn end_lost_logs(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         told: &[(ShardId, Origin)],
         gap: Gap,
     ) {
@@ -274,7 +274,7 @@ impl Replica {
             .rosters
             .known(&set)
             .after_loss(me, longest(logs), Some(gap));
-        self.learn_roster(turn, &Arc::new(next));
+        self.learn_roster(step, &Arc::new(next));
     }
 
     /// The rosters that have changed since the heartbeat with this number.
@@ -327,7 +327,7 @@ impl Replica {
     }
 
     /// Applies a chosen roster: closed replicas stop counting, and their logs end at the roster's positions.
-    pub(crate) fn learn_roster(&mut self, turn: &mut Turn<'_>, roster: &Arc<Roster>) {
+    pub(crate) fn learn_roster(&mut self, step: &mut Step<'_>, roster: &Arc<Roster>) {
         let set = roster.set();
         let is_known = |it: &RosterState| roster.version() <= it.known.version();
         if !roster.is_decided() || self.membership.rosters.kept.get(&set).is_some_and(is_known) {
@@ -339,26 +339,26 @@ impl Replica {
         if shards.is_empty() && roster.gaps().is_empty() {
             return;
         }
-        let before = self.keep_roster(turn, &set, roster);
+        let before = self.keep_roster(step, &set, roster);
         for shard in &shards {
             self.record_roster(*shard, roster);
         }
         if set.has(self.me.node) {
             for shard in &shards {
-                self.end_logs(turn, *shard, &before, roster);
+                self.end_logs(step, *shard, &before, roster);
             }
-            self.follow_roster(turn, &shards, &before, roster);
+            self.follow_roster(step, &shards, &before, roster);
         }
         self.forget_unnamed(&shards, &before, roster);
         for shard in shards {
-            self.progressed(turn, shard);
+            self.progressed(step, shard);
         }
     }
 
     /// Stores a newer roster of a set, and returns the previous one.
     fn keep_roster(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         set: &ReplicaSet,
         roster: &Arc<Roster>,
     ) -> Arc<Roster> {
@@ -374,9 +374,9 @@ impl Replica {
         (kept.proposal, kept.waits) = (None, None);
         kept.refused &= roster.term(me) == before.term(me);
         let key = layout::roster_of(set);
-        turn.store(Family::Meta, key, roster.as_ref());
+        step.store(Family::Meta, key, roster.as_ref());
         if set.has(me) {
-            self.store_acceptor(turn, set);
+            self.store_acceptor(step, set);
         }
         before
     }
@@ -402,7 +402,7 @@ impl Replica {
     }
 
     /// Stores this node's acceptor state for a set.
-    pub(crate) fn store_acceptor(&self, turn: &mut Turn<'_>, set: &ReplicaSet) {
+    pub(crate) fn store_acceptor(&self, step: &mut Step<'_>, set: &ReplicaSet) {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
@@ -410,7 +410,7 @@ impl Replica {
         if self.rules.broken(Mutant::FenceNotDurable) {
             stored.fences.clear();
         }
-        turn.store(Family::Meta, layout::fence_of(set), &stored);
+        step.store(Family::Meta, layout::fence_of(set), &stored);
     }
 
     /// Records a roster in a shard's in-memory state.
@@ -421,7 +421,7 @@ impl Replica {
     }
 
     /// Ends logs of this region's replicas. Entries up to an end are committed, and only the writer keeps the entries beyond it.
-    fn end_logs(&mut self, turn: &mut Turn<'_>, shard: ShardId, before: &Roster, roster: &Roster) {
+    fn end_logs(&mut self, step: &mut Step<'_>, shard: ShardId, before: &Roster, roster: &Roster) {
         let Some(held) = self.shards.get(&shard) else {
             return;
         };
@@ -434,28 +434,28 @@ impl Replica {
         let new = |(origin, _): &(Origin, Seq)| !before.ends().contains_key(&(shard, *origin));
         ends.extend(roster.ends_of(shard).filter(new));
         for (origin, end) in ends {
-            self.end_log(turn, shard, origin, end);
+            self.end_log(step, shard, origin, end);
         }
     }
 
     /// Commits a log of this region up to its end. Removes the entries beyond the end, unless this node is the writer.
-    fn end_log(&mut self, turn: &mut Turn<'_>, shard: ShardId, origin: Origin, end: Seq) {
+    fn end_log(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin, end: Seq) {
         let logged = self.held_to(shard, origin);
         if origin.node != self.me.node {
-            self.cut_log(turn, shard, origin, end);
-            self.apply_up_to(turn, shard, origin, end.min(logged));
+            self.cut_log(step, shard, origin, end);
+            self.apply_up_to(step, shard, origin, end.min(logged));
         } else if end <= logged {
-            self.commit_own(turn, shard, origin, end);
+            self.commit_own(step, shard, origin, end);
         } else {
             // Other replicas have more of this node's log than its own store has.
-            self.lose_data(turn);
+            self.lose_data(step);
         }
     }
 
     /// Reacts to a new roster of a set that contains this node.
     fn follow_roster(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shards: &[ShardId],
         before: &Roster,
         roster: &Roster,
@@ -472,30 +472,30 @@ impl Replica {
             };
             let has_ended =
                 shards.iter().any(has_log) && !self.rules.broken(Mutant::EndedLogGoesOn);
-            return self.leave_logs(turn, shards, has_ended);
+            return self.leave_logs(step, shards, has_ended);
         }
         let closed = |roster: &Roster, node: &NodeId| roster.term(*node).is_none();
         let mut nodes = roster.members().keys();
         if nodes.any(|node| closed(roster, node) && !closed(before, node)) {
-            turn.note(Note::ReplicaClosed);
+            step.note(Note::ReplicaClosed);
         }
         let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
         let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
         if (began || alone) && !self.is_lost() {
-            turn.note(Note::TermBegun);
-            self.leave_logs(turn, shards, true);
+            step.note(Note::TermBegun);
+            self.leave_logs(step, shards, true);
         }
     }
 
     /// Re-appends this node's uncommitted entries that are beyond the recorded ends of its logs. If `wants_new` is set, the entries go to
     /// new logs.
-    fn leave_logs(&mut self, turn: &mut Turn<'_>, shards: &[ShardId], wants_new: bool) {
+    fn leave_logs(&mut self, step: &mut Step<'_>, shards: &[ShardId], wants_new: bool) {
         if wants_new {
-            self.renew_origin(turn);
+            self.renew_origin(step);
         }
         let mut rest = Vec::new();
         for shard in shards {
-            rest.extend(self.take_all_rest(turn, *shard));
+            rest.extend(self.take_all_rest(step, *shard));
         }
         // Send the roster in a heartbeat first, because the neighbours reject the re-appended entries until they know it.
         let near = self
@@ -503,14 +503,14 @@ impl Replica {
             .iter()
             .filter(|(_, it)| it.up && it.region == self.me.region);
         for node in near.map(|it| *it.0).collect::<Vec<_>>() {
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
-        self.publish_again(turn, rest);
+        self.publish_again(step, rest);
     }
 
     /// Deletes the rosters, and the log ends that they record, of each region whose replica sets a rebalancing has changed. Rosters that
     /// record lost writes are kept.
-    pub(crate) fn forget_former_sets(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn forget_former_sets(&mut self, step: &mut Step<'_>) {
         let is_over = |(set, kept): &(&ReplicaSet, &RosterState)| {
             let has_changed = |region| self.moves().generations_of(region)[0] > 0;
             self.region_of_set(set).is_some_and(has_changed) && kept.known.gaps().is_empty()
@@ -519,7 +519,7 @@ impl Replica {
         for set in over.map(|(set, _)| set.clone()).collect::<Vec<_>>() {
             self.membership.rosters.kept.remove(&set);
             for key in [layout::roster_of(&set), layout::fence_of(&set)] {
-                turn.delete(Family::Meta, key);
+                step.delete(Family::Meta, key);
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::message::{Seen, Statement};
 use crate::mutants::Mutant;
 use crate::quorum::is_majority;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 /// The peers that do not respond during a move.
 #[derive(Debug, Default)]
@@ -94,14 +94,14 @@ impl Replica {
     /// The closed timestamps and store sequences of absent nodes, which a new replica of a shard cannot get from those nodes directly.
     pub(crate) fn report_absent_nodes(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
     ) -> (Vec<Statement>, Vec<(NodeId, Seen)>) {
         let absent = self.moves().absences.absent.clone();
         if absent.is_empty() {
             return Default::default();
         }
-        let mut statements = self.statements(turn, shard);
+        let mut statements = self.statements(step, shard);
         statements.retain(|it| absent.contains(&it.node));
         let seen = |node| Some((node, self.peers.get(&node)?.seen()));
         (statements, absent.into_iter().filter_map(seen).collect())
@@ -109,7 +109,7 @@ impl Replica {
 
     /// Records the store sequences of absent nodes, as another replica of the shard has reported them. That replica may leave the cluster,
     /// and then no peer might be left to detect that an absent node's store was rolled back.
-    pub(crate) fn record_absent_nodes(&mut self, turn: &mut Turn<'_>, seen: &[(NodeId, Seen)]) {
+    pub(crate) fn record_absent_nodes(&mut self, step: &mut Step<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
             if !self.rules.broken(Mutant::AbsentUnwitnessed)
                 && self
@@ -117,7 +117,7 @@ impl Replica {
                     .get_mut(node)
                     .is_some_and(|it| it.merge_seen(*seen))
             {
-                self.store_seen(turn, *node);
+                self.store_seen(step, *node);
             }
         }
     }
@@ -125,7 +125,7 @@ impl Replica {
     /// Lowers the closed timestamps of absent nodes when this node completes the `joint` stage. An absent node's last heartbeat covers only
     /// the shards that both nodes held when it was sent. For a shard that this node has gained since, only the closed timestamp that the
     /// shard's other replicas have reported (`relayed`) is valid.
-    pub(crate) fn narrow_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn narrow_closed_timestamps(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
         for node in self.moves().absences.absent.clone() {
             let Some(peer) = self.peers.get(&node) else {
@@ -147,7 +147,7 @@ impl Replica {
             if let Some(least) = known.into_iter().min().filter(|_| has_new)
                 && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
             {
-                self.set_closed_timestamp(turn, node, least);
+                self.set_closed_timestamp(step, node, least);
                 // The absent node may *vouch* for an unresponsive writer, which means that it states that the writer has written nothing
                 // new (`sessions/vouching.rs`). That statement holds up to the absent node's closed timestamp. Cap the timestamp at the
                 // value that this node heard directly, because the timestamps from other replicas cover only the absent node's own writes.

@@ -35,7 +35,7 @@ use crate::register::acceptor::Acceptor;
 use crate::unstable::{Capability, Message};
 use crate::version::Ballot;
 
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 use crate::replica::{Replica, Timer};
 
@@ -89,20 +89,20 @@ impl ConfigurationConsensus {
     }
 
     /// Resets the state for the next version, after a version has been chosen.
-    pub(crate) fn begin_next(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn begin_next(&mut self, step: &mut Step<'_>) {
         (self.proposal, self.attempt, self.next_at) = (None, None, Duration::ZERO);
         self.due_since = None;
         let votes = ConfigurationVotes {
             store: self.votes.store,
             ..ConfigurationVotes::default()
         };
-        self.keep(turn, votes);
+        self.keep(step, votes);
     }
 
     /// Discards the votes and the name of a store that may have lost votes.
-    pub(crate) fn forget_votes(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn forget_votes(&mut self, step: &mut Step<'_>) {
         self.attempt = None;
-        self.keep(turn, ConfigurationVotes::default());
+        self.keep(step, ConfigurationVotes::default());
     }
 
     /// Stops counting the acceptance of a decider that has restarted. Its disk may be empty, so it could help to choose another version
@@ -123,10 +123,10 @@ impl ConfigurationConsensus {
         self.next_at = Duration::ZERO;
     }
 
-    fn keep(&mut self, turn: &mut Turn<'_>, votes: ConfigurationVotes) {
+    fn keep(&mut self, step: &mut Step<'_>, votes: ConfigurationVotes) {
         if votes != self.votes {
             self.votes = votes;
-            turn.store(Family::Meta, layout::CHAIN.into(), &self.votes);
+            step.store(Family::Meta, layout::CHAIN.into(), &self.votes);
         }
     }
 }
@@ -155,29 +155,29 @@ impl Encode for ConfigurationVotes {
 /// The proposer's side.
 impl Replica {
     /// Handles a request to propose the next version.
-    pub(crate) fn on_propose(&mut self, turn: &mut Turn<'_>, proposal: Proposal) {
+    pub(crate) fn on_propose(&mut self, step: &mut Step<'_>, proposal: Proposal) {
         let fits = proposal.after == self.version() && self.changed(&proposal.change).is_some();
         if fits && self.may_configure() {
             self.membership.deciding.proposal = Some(proposal);
             if self.membership.deciding.attempt.is_none() {
                 self.membership.deciding.hurry();
             }
-            self.advance_chain(turn);
+            self.advance_chain(step);
         }
     }
 
     /// Proposes a change on this node's own initiative.
     pub(in crate::replica::membership) fn propose_change(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         change: Change,
     ) {
         let proposal = Proposal {
             after: self.version(),
             change,
-            deadline: turn.now.monotonic + Duration::from_millis(PROPOSED_FOR_MS),
+            deadline: step.now.monotonic + Duration::from_millis(PROPOSED_FOR_MS),
         };
-        self.on_propose(turn, proposal);
+        self.on_propose(step, proposal);
     }
 
     /// The current configuration with a change applied. `None` if the change is not allowed.
@@ -288,8 +288,8 @@ impl Replica {
 
     /// Starts a Paxos attempt if one is due. An attempt proposes a change, adds this node's store to the configuration, or finishes
     /// deciding a version that was accepted but not chosen.
-    pub(crate) fn advance_chain(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
+    pub(crate) fn advance_chain(&mut self, step: &mut Step<'_>) {
+        let now = step.now.monotonic;
         if now < self.membership.deciding.next_at || self.is_removed() {
             return;
         }
@@ -314,9 +314,9 @@ impl Replica {
             return;
         }
         if names_store {
-            self.name_store(turn);
+            self.name_store(step);
         }
-        let (ballot, version) = (self.fresh_ballot(turn), self.version() + 1);
+        let (ballot, version) = (self.fresh_ballot(step), self.version() + 1);
         self.membership.deciding.attempt = Some(ConfigurationAttempt {
             ballot,
             names_store,
@@ -325,7 +325,7 @@ impl Replica {
             accepting: None,
         });
         self.schedule_chain_timer(now, CHAIN_ATTEMPT_MS);
-        self.send_to_deciders(turn, &Chain::Prepare { version, ballot });
+        self.send_to_deciders(step, &Chain::Prepare { version, ballot });
     }
 
     /// Sets the chain timer with random jitter, so that two proposers do not preempt each other forever.
@@ -337,9 +337,9 @@ impl Replica {
         self.set_timer(self.membership.deciding.next_at, Timer::Chain);
     }
 
-    fn send_to_deciders(&mut self, turn: &mut Turn<'_>, word: &Chain) {
+    fn send_to_deciders(&mut self, step: &mut Step<'_>, word: &Chain) {
         for node in self.deciders().nodes() {
-            self.send(turn, node, Message::Chain(word.clone()));
+            self.send(step, node, Message::Chain(word.clone()));
         }
     }
 
@@ -365,11 +365,11 @@ impl Replica {
     /// Recovers this node's votes on the next version if the configuration does not list its store. Does nothing until the deciders that
     /// have not promised are too few to form a quorum. The promises then include every value that this node's earlier store helped to
     /// choose, and no proposal that relies on a promise of the earlier store can succeed later.
-    fn recover_decider_votes(&mut self, turn: &mut Turn<'_>, attempt: &mut ConfigurationAttempt) {
+    fn recover_decider_votes(&mut self, step: &mut Step<'_>, attempt: &mut ConfigurationAttempt) {
         let is_covered = self
             .deciders()
             .covers(|it| attempt.promised.contains_key(&it))
-            || self.no_peer_knows_more(turn.now.monotonic, attempt)
+            || self.no_peer_knows_more(step.now.monotonic, attempt)
             || self.rules.broken(Mutant::DeciderTakesFromOne);
         if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
             return;
@@ -392,9 +392,9 @@ impl Replica {
             "a store has a name before it recovers votes"
         );
         attempt.promised.insert(self.me.node, votes.store);
-        self.membership.deciding.keep(turn, votes);
+        self.membership.deciding.keep(step, votes);
         // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
-        self.store_all_seen(turn);
+        self.store_all_seen(step);
     }
 
     /// Whether all deciders that still have their data have promised, and no node has a later version. This covers the case that a quorum
@@ -416,7 +416,7 @@ impl Replica {
 
     fn on_chain_promised(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         store: StoreName,
         ballot: Ballot,
@@ -433,7 +433,7 @@ impl Replica {
         {
             attempt.newest = accepted;
         }
-        self.recover_decider_votes(turn, &mut attempt);
+        self.recover_decider_votes(step, &mut attempt);
         if self.are_enough(|it| attempt.promised.contains_key(&it)) {
             let newest = attempt.newest.take().map(|(_, newest)| newest);
             let Some(next) = newest.or_else(|| self.wanted_version(&attempt)) else {
@@ -441,8 +441,8 @@ impl Replica {
             };
             attempt.accepting = Some((next.clone(), BTreeSet::new()));
             // Record the peers' store sequences, so that this node can detect a peer that forgets its promise.
-            self.store_all_seen(turn);
-            self.send_to_deciders(turn, &Chain::Accept { ballot, next });
+            self.store_all_seen(step);
+            self.send_to_deciders(step, &Chain::Accept { ballot, next });
         }
         self.membership.deciding.attempt = Some(attempt);
     }
@@ -487,7 +487,7 @@ impl Replica {
         next
     }
 
-    fn on_chain_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, ballot: Ballot) {
+    fn on_chain_accepted(&mut self, step: &mut Step<'_>, from: NodeId, ballot: Ballot) {
         let attempt = self.membership.deciding.attempt.as_mut();
         let Some(ConfigurationAttempt {
             accepting: Some((next, accepted)),
@@ -499,8 +499,8 @@ impl Replica {
         accepted.insert(from);
         let (next, accepted) = (next.clone(), accepted.clone());
         if self.are_enough(|node| accepted.contains(&node)) {
-            self.store_all_seen(turn);
-            self.learn_configuration(turn, &next);
+            self.store_all_seen(step);
+            self.learn_configuration(step, &next);
         }
     }
 }
@@ -508,21 +508,21 @@ impl Replica {
 /// Message dispatch, and the acceptor's side.
 impl Replica {
     /// Handles a message of the configuration protocol.
-    pub(crate) fn on_chain(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Chain) {
+    pub(crate) fn on_chain(&mut self, step: &mut Step<'_>, from: NodeId, word: Chain) {
         match word {
-            Chain::Chosen(chosen) => self.on_chosen_version(turn, from, &chosen),
+            Chain::Chosen(chosen) => self.on_chosen_version(step, from, &chosen),
             Chain::Prepare { version, ballot } => {
-                self.vote_on_version(turn, from, version, ballot, None)
+                self.vote_on_version(step, from, version, ballot, None)
             }
             Chain::Accept { ballot, next } => {
-                self.vote_on_version(turn, from, next.version, ballot, Some(&next));
+                self.vote_on_version(step, from, next.version, ballot, Some(&next));
             }
             Chain::Promised {
                 ballot,
                 store,
                 accepted,
-            } => self.on_chain_promised(turn, from, store, ballot, accepted),
-            Chain::Accepted { ballot } => self.on_chain_accepted(turn, from, ballot),
+            } => self.on_chain_promised(step, from, store, ballot, accepted),
+            Chain::Accepted { ballot } => self.on_chain_accepted(step, from, ballot),
             Chain::Refused { ballot } => {
                 if self
                     .membership
@@ -531,7 +531,7 @@ impl Replica {
                     .as_ref()
                     .is_some_and(|it| it.ballot == ballot)
                 {
-                    self.schedule_chain_timer(turn.now.monotonic, CHAIN_REFUSED_MS);
+                    self.schedule_chain_timer(step.now.monotonic, CHAIN_REFUSED_MS);
                 }
             }
         }
@@ -540,14 +540,14 @@ impl Replica {
     /// Promises a ballot or, if `next` is set, accepts that version under the ballot.
     fn vote_on_version(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         to: NodeId,
         version: u64,
         ballot: Ballot,
         next: Option<&Arc<Configuration>>,
     ) {
         if version <= self.version() {
-            return self.send_configuration(turn, to);
+            return self.send_configuration(step, to);
         }
         let remembers = self.is_named()
             || self.membership.deciding.votes.are_taken_over
@@ -575,7 +575,7 @@ impl Replica {
             version == self.version() + 1,
             "a decider votes only on the next version"
         );
-        let store = self.name_store(turn);
+        let store = self.name_store(step);
         let mut votes = self.membership.deciding.votes.clone();
         let acceptor = &mut votes.acceptor;
         let accepted = acceptor.value.clone().map(|it| (acceptor.accepted, it));
@@ -589,17 +589,17 @@ impl Replica {
                 .accept(ballot, next, self.rules)
                 .map(|_| Chain::Accepted { ballot }),
         };
-        self.membership.deciding.keep(turn, votes);
+        self.membership.deciding.keep(step, votes);
         if self.membership.deciding.attempt.is_none() && self.membership.deciding.proposal.is_none()
         {
             // Postpone this node's own next attempt, so that it does not preempt the proposer.
-            self.schedule_chain_timer(turn.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
+            self.schedule_chain_timer(step.now.monotonic, 2 * CHAIN_ATTEMPT_MS);
         }
         match answer {
-            Ok(answer) => self.send(turn, to, Message::Chain(answer)),
+            Ok(answer) => self.send(step, to, Message::Chain(answer)),
             // This ballot is already promised, so the request is a duplicate and needs no response.
             Err(nack) if nack.promised == ballot => {}
-            Err(_) => self.send(turn, to, Message::Chain(Chain::Refused { ballot })),
+            Err(_) => self.send(step, to, Message::Chain(Chain::Refused { ballot })),
         }
     }
 
@@ -622,13 +622,13 @@ impl Replica {
     }
 
     /// Returns the name of this store, and generates one if necessary.
-    pub(crate) fn name_store(&mut self, turn: &mut Turn<'_>) -> StoreName {
+    pub(crate) fn name_store(&mut self, step: &mut Step<'_>) -> StoreName {
         if self.membership.deciding.votes.store == 0 {
             let votes = ConfigurationVotes {
                 store: self.random.next().max(1),
                 ..ConfigurationVotes::default()
             };
-            self.membership.deciding.keep(turn, votes);
+            self.membership.deciding.keep(step, votes);
         }
         self.membership.deciding.votes.store
     }

@@ -32,7 +32,7 @@ use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::membership::reconfigure::absence::UnresponsivePeers;
 use crate::replica::seals::sealer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 
 /// The *mutants* (deliberate bugs for tests) that process a heartbeat from an earlier stage of a move instead of ignoring it.
@@ -69,11 +69,11 @@ impl Replica {
     }
 
     /// Records that every node can read this format.
-    pub(crate) fn on_format(&mut self, turn: &mut Turn<'_>, format: u8) {
+    pub(crate) fn on_format(&mut self, step: &mut Step<'_>, format: u8) {
         let format = u64::from(format);
         if format > self.membership.format {
             self.membership.format = format;
-            turn.store(Family::Meta, layout::FORMAT.into(), &format);
+            step.store(Family::Meta, layout::FORMAT.into(), &format);
         }
     }
 
@@ -91,18 +91,18 @@ impl Replica {
     }
 
     /// Sends the configuration to a peer. Does nothing before the first version.
-    pub(crate) fn send_configuration(&mut self, turn: &mut Turn<'_>, to: NodeId) {
+    pub(crate) fn send_configuration(&mut self, step: &mut Step<'_>, to: NodeId) {
         if let Some(chosen) = self.membership.configuration.clone() {
-            self.send(turn, to, Message::Chain(Chain::Chosen(chosen)));
+            self.send(step, to, Message::Chain(Chain::Chosen(chosen)));
         }
     }
 
     /// Whether a message may be processed now, given its sender's configuration version. Sends the newest version to a peer that is behind.
-    pub(crate) fn admit_version(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) -> bool {
+    pub(crate) fn admit_version(&mut self, step: &mut Step<'_>, envelope: &Envelope) -> bool {
         let (from, theirs, message) = (envelope.from, envelope.configuration, &envelope.message);
         let is_heartbeat = matches!(message, Message::Heartbeat(_));
         if theirs < self.version() && is_heartbeat {
-            self.send_configuration(turn, from);
+            self.send_configuration(step, from);
         }
         // Ignore a heartbeat from an outdated stage, because it does not cover the shards that this node has gained since. If it is from a
         // move that was rolled back, it may also report uncommitted entries that were removed since, or claim that another writer's logs
@@ -135,19 +135,19 @@ impl Replica {
 
     /// Handles a message from a node that is not a peer. If either node has left the cluster, the sender may not know that yet and may have
     /// no other way to learn it, so this node replies with the configuration.
-    pub(crate) fn inform_former_node(&mut self, turn: &mut Turn<'_>, envelope: &Envelope) {
+    pub(crate) fn inform_former_node(&mut self, step: &mut Step<'_>, envelope: &Envelope) {
         let is_known = envelope.cluster == self.topology.cluster
             && self.topology.region_of(envelope.from).is_some();
         let is_behind = envelope.configuration < self.version();
         if is_known && is_behind && matches!(envelope.message, Message::Heartbeat(_)) {
-            self.send_configuration(turn, envelope.from);
+            self.send_configuration(step, envelope.from);
         }
     }
 
     /// Handles a chosen version received from a peer.
     pub(crate) fn on_chosen_version(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         chosen: &Arc<Configuration>,
     ) {
@@ -157,8 +157,8 @@ impl Replica {
             && self.peers.get(&from).is_some_and(|it| !it.has_answered)
             && !self.rules.broken(Mutant::ShardsTakenUnasked);
         match needs_start_check {
-            true => self.send(turn, from, Message::StartAsk),
-            false => self.learn_configuration(turn, chosen),
+            true => self.send(step, from, Message::StartAsk),
+            false => self.learn_configuration(step, chosen),
         }
     }
 
@@ -182,26 +182,26 @@ impl Replica {
     }
 
     /// Applies a chosen version.
-    pub(crate) fn learn_configuration(&mut self, turn: &mut Turn<'_>, chosen: &Arc<Configuration>) {
+    pub(crate) fn learn_configuration(&mut self, step: &mut Step<'_>, chosen: &Arc<Configuration>) {
         if chosen.version <= self.version() {
             return;
         }
         if !self.fits(chosen) {
             // Ignore the version, because it conflicts with this node's topology. For example, the topology file may list other keyspaces,
             // whose rows are already stored under the same keyspace numbers.
-            turn.note(Note::Fenced);
+            step.note(Note::Fenced);
             return;
         }
         debug_assert!(
             chosen.version > self.version(),
             "the configuration version only increases"
         );
-        turn.note(Note::Configured);
-        turn.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
+        step.note(Note::Configured);
+        step.store(Family::Meta, layout::CONFIGURATION.into(), chosen);
         let moves = self.moves().clone();
         let known = self.membership.configuration.replace(chosen.clone());
         self.follow_gaps(known.as_deref(), chosen);
-        self.membership.deciding.begin_next(turn);
+        self.membership.deciding.begin_next(step);
         self.membership.silence = UnresponsivePeers::default();
         let before = self.topology.clone();
         if chosen.is_applied() {
@@ -210,7 +210,7 @@ impl Replica {
         // Everything below can send a message with the new version, so no outdated write may remain.
         let risen = self.raise_barriers();
         for keyspace in &risen {
-            self.stop_unchecked_writes(turn, *keyspace);
+            self.stop_unchecked_writes(step, *keyspace);
         }
         if self.topology.has(self.me.node) && !self.established().has(self.me.node) {
             self.eventual.recent_mut().note_join();
@@ -218,7 +218,7 @@ impl Replica {
         // Send the new version to all connected peers before the list of peers is updated, so that removed peers receive it too.
         let up = self.peers.iter().filter(|(_, peer)| peer.up);
         for node in up.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.send_configuration(turn, node);
+            self.send_configuration(step, node);
         }
         let rate = |moves: &Moves| moves.under_way.as_ref().map(|it| it.max_rate);
         if rate(&moves) != rate(&chosen.moves) {
@@ -227,18 +227,18 @@ impl Replica {
         let stages = |moves: &Moves| (moves.since, moves.done_by(self.me.node));
         if stages(&moves) != stages(&chosen.moves) || purges(&before, &self.topology) {
             let (held, reused) = (self.keyspaces_held(), self.reused_numbers(&before));
-            self.follow_moves(turn, &moves);
-            self.forget_former_holders(turn, &reused);
-            self.mark_released_keyspaces(turn, &held);
-            self.serve_held_back(turn);
+            self.follow_moves(step, &moves);
+            self.forget_former_holders(step, &reused);
+            self.mark_released_keyspaces(step, &held);
+            self.serve_held_back(step);
         } else if before.keyspaces.len() < self.topology.keyspaces.len() {
-            self.place_shards(turn);
+            self.place_shards(step);
         }
-        self.follow_evictions(turn, &chosen.evictions);
+        self.follow_evictions(step, &chosen.evictions);
         for keyspace in risen {
-            self.begin_settling(turn, keyspace);
+            self.begin_settling(step, keyspace);
         }
-        turn.emit(InternalEvent::Configured);
+        step.emit(InternalEvent::Configured);
     }
 
     /// The node numbers that belonged to removed nodes in the topology `before`, and belong to new peers now.
@@ -253,10 +253,10 @@ impl Replica {
 
     /// Deletes this node's records about the removed nodes that had these numbers. Otherwise, after a restart, this node would report a
     /// removed node's count of writes (its *store sequence*) to the new node with that number, which would conclude that it has lost data.
-    fn forget_former_holders(&mut self, turn: &mut Turn<'_>, reused: &[NodeId]) {
+    fn forget_former_holders(&mut self, step: &mut Step<'_>, reused: &[NodeId]) {
         for node in reused {
-            turn.delete(Family::Meta, layout::seen(*node));
-            self.set_closed_timestamp(turn, *node, Hlc::ZERO);
+            step.delete(Family::Meta, layout::seen(*node));
+            self.set_closed_timestamp(step, *node, Hlc::ZERO);
         }
     }
 
@@ -266,11 +266,11 @@ impl Replica {
 
     /// Writes an empty record of log positions for each keyspace in `before` that this node no longer holds. Deleted values stay in the
     /// storage engine's files for a while, and these records identify the keyspaces that may still have to be erased from those files.
-    fn mark_released_keyspaces(&self, turn: &mut Turn<'_>, before: &BTreeSet<KeyspaceId>) {
+    fn mark_released_keyspaces(&self, step: &mut Step<'_>, before: &BTreeSet<KeyspaceId>) {
         let held = self.keyspaces_held();
         let released = before.difference(&held).filter(|_| !self.is_removed());
         for keyspace in released.copied() {
-            turn.move_log(ShardId { keyspace, index: 0 }, sealer(self.me.node));
+            step.move_log(ShardId { keyspace, index: 0 }, sealer(self.me.node));
         }
     }
 }

@@ -30,7 +30,7 @@ use crate::replica::membership::transfer::history::HistoryCopies;
 use crate::replica::membership::transfer::stage::Transfers;
 use crate::replica::peer::Peer;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{delete_after, read_meta, read_named};
 use crate::replica::{Replica, Timer};
 use crate::request::Level;
@@ -107,7 +107,7 @@ impl MigrationState {
 
     pub(in crate::replica::membership) fn store_completed_stage(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         stage: u64,
     ) {
         debug_assert!(
@@ -115,7 +115,7 @@ impl MigrationState {
             "the completed stage only increases, until a data loss resets it"
         );
         if std::mem::replace(&mut self.done, stage) != stage {
-            turn.store(Family::Meta, layout::STAGE.into(), &stage);
+            step.store(Family::Meta, layout::STAGE.into(), &stage);
         }
     }
 }
@@ -308,13 +308,13 @@ impl Replica {
 /// Applying role changes, completing stages and deleting released shards.
 impl Replica {
     /// Adapts to a configuration whose move state differs from `before`, or that has fewer shards.
-    pub(crate) fn follow_moves(&mut self, turn: &mut Turn<'_>, before: &Moves) {
+    pub(crate) fn follow_moves(&mut self, step: &mut Step<'_>, before: &Moves) {
         let begun = |moves: &Moves| moves.under_way.as_ref().map(|it| it.begun);
         let is_other_move = begun(before) != begun(self.moves());
         if is_other_move {
             self.membership.moving.bytes_copied = 0;
             self.membership.moving.history = HistoryCopies::default();
-            self.release_left_by_move(turn);
+            self.release_left_by_move(step);
             self.forget_stated_in_move(before);
         }
         let removed = self.update_peers();
@@ -322,26 +322,26 @@ impl Replica {
             self.keep_rolled_back_peers(before, removed);
         }
         self.select_clocks();
-        self.place_shards(turn);
+        self.place_shards(step);
         if is_other_move && before.under_way.is_some() && self.keeps_history() {
             // During the move, the store had to keep all log entries of the incoming shards. Report which entries it may delete now.
-            self.emit_all_dispensable(turn);
+            self.emit_all_dispensable(step);
         }
-        self.notice_skipped_stage(turn, before);
-        self.forget_former_sets(turn);
-        self.follow_committers(turn);
-        self.vote_if_vouched_for(turn);
+        self.notice_skipped_stage(step, before);
+        self.forget_former_sets(step);
+        self.follow_committers(step);
+        self.vote_if_vouched_for(step);
         self.membership.restart_recovery_requests();
         self.maintenance.abandon_collection();
-        self.begin_stage(turn);
-        self.restart_strong(turn);
-        self.wake_all_sessions(turn);
+        self.begin_stage(step);
+        self.restart_strong(step);
+        self.wake_all_sessions(step);
     }
 
     /// Releases the shards that a finished move has assigned to other nodes, and the shards that a rolled-back move was copying here. This
     /// is needed even if the next move assigns them to this node again, because tombstones may have been collected without this node in
     /// between.
-    fn release_left_by_move(&mut self, turn: &mut Turn<'_>) {
+    fn release_left_by_move(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
         let has_moved_out = |it: &Placement| {
             it.stage() == Some(Stage::Moved)
@@ -353,7 +353,7 @@ impl Replica {
             .iter()
             .filter(|(_, held)| held.placement.is_learner(me) || has_moved_out(&held.placement));
         for shard in left.map(|(shard, _)| *shard).collect::<Vec<_>>() {
-            self.release_shard(turn, shard);
+            self.release_shard(step, shard);
         }
     }
 
@@ -378,7 +378,7 @@ impl Replica {
 
     /// Detects stages that ended although this store did not complete them. Either the node was absent, or another of its stores completed
     /// them.
-    fn notice_skipped_stage(&mut self, turn: &mut Turn<'_>, before: &Moves) {
+    fn notice_skipped_stage(&mut self, step: &mut Step<'_>, before: &Moves) {
         let me = self.me.node;
         if self.has_missed() {
             self.forget_remote_statements();
@@ -388,18 +388,18 @@ impl Replica {
         if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
             // Another store of this node completed the stage, so this store has lost data. Restart any recovery from the beginning: the log
             // positions and data received so far were for other shards, or came from nodes that had missed the same stages.
-            self.forget_closed_timestamps(turn);
+            self.forget_closed_timestamps(step);
             self.membership.loss = None;
-            self.lose_data(turn);
+            self.lose_data(step);
         }
     }
 
     /// Resets every peer's *closed timestamp*, the time up to which this node has all of that peer's entries, until that peer has reported
     /// all its log positions again.
-    fn forget_closed_timestamps(&mut self, turn: &mut Turn<'_>) {
+    fn forget_closed_timestamps(&mut self, step: &mut Step<'_>) {
         for node in self.peers.keys().copied().collect::<Vec<_>>() {
             self.forget_stated(node);
-            self.set_closed_timestamp(turn, node, Hlc::ZERO);
+            self.set_closed_timestamp(step, node, Hlc::ZERO);
         }
     }
 
@@ -419,7 +419,7 @@ impl Replica {
     }
 
     /// Updates the shards that this node holds, and its roles in them, to match the configuration.
-    pub(crate) fn place_shards(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn place_shards(&mut self, step: &mut Step<'_>) {
         let placed = placed_at(self.me.node, &self.topology, self.moves());
         #[cfg(feature = "mutants")]
         let placed = self.mutate_placements(placed);
@@ -429,7 +429,7 @@ impl Replica {
             .copied()
             .filter(|it| !placed.contains_key(it));
         for shard in left.collect::<Vec<_>>() {
-            self.release_shard(turn, shard);
+            self.release_shard(step, shard);
         }
         let (mut changed, mut added) = (Vec::new(), Vec::new());
         for (shard, placement) in placed {
@@ -446,7 +446,7 @@ impl Replica {
                     added.push(shard);
                 }
             }
-            self.note_regional_placement(turn, shard);
+            self.note_regional_placement(step, shard);
             changed.push(shard);
         }
         for (node, peer) in &mut self.peers {
@@ -461,14 +461,14 @@ impl Replica {
         // need rosters that it ignored earlier, and this node may be the only one that knows them.
         self.resend_rosters();
         self.keep_rosters_of(&changed);
-        self.follow_writers(turn, &changed);
+        self.follow_writers(step, &changed);
         self.hide_added_shards(&added);
     }
 
     /// Stops holding a shard. A node that has left the cluster keeps the records, because an operator may want data that only this node
     /// had.
-    fn release_shard(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        self.store_deferred_bookkeeping(turn);
+    fn release_shard(&mut self, step: &mut Step<'_>, shard: ShardId) {
+        self.store_deferred_bookkeeping(step);
         self.forget_deleted(shard);
         for origin in self.logs.origins().to_vec() {
             self.drop_uncommitted(shard, origin, u64::MAX);
@@ -478,25 +478,25 @@ impl Replica {
         };
         self.strong.forget_accepted(shard);
         self.membership.moving.history.reset(shard);
-        self.end_history_recovery(turn, shard);
-        self.unhide_if_fetched(turn, shard);
+        self.end_history_recovery(step, shard);
+        self.unhide_if_fetched(step, shard);
         if self.is_removed() {
             return;
         }
         for origin in held.logs.keys() {
-            turn.move_log(shard, *origin);
+            step.move_log(shard, *origin);
         }
-        self.forget_history(turn, shard);
+        self.forget_history(step, shard);
         for key in [
             layout::epoch,
             layout::seals,
             layout::snapshot,
             layout::forgotten,
         ] {
-            turn.delete(Family::Meta, key(shard));
+            step.delete(Family::Meta, key(shard));
         }
         if !self.rules.broken(Mutant::DeletionNotResumed) {
-            turn.store(Family::Meta, layout::leaving(shard), &1u64);
+            step.store(Family::Meta, layout::leaving(shard), &1u64);
         }
         self.membership
             .moving
@@ -505,12 +505,12 @@ impl Replica {
     }
 
     /// Plans the data that this node must copy in the current stage, unless it has already completed the stage.
-    pub(crate) fn begin_stage(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn begin_stage(&mut self, step: &Step<'_>) {
         self.membership.transfers = match self.membership.moving.done < self.moves().since {
             true => self.transfers_due(),
             false => Transfers::default(),
         };
-        self.schedule_move(turn.now.monotonic);
+        self.schedule_move(step.now.monotonic);
     }
 
     /// Whether a stage is in progress, or this node must catch up on stages that it missed.
@@ -531,40 +531,40 @@ impl Replica {
     }
 
     /// Continues the current stage, the deletion of released shards and the recovery of the change history.
-    pub(crate) fn on_move_timer(&mut self, turn: &mut Turn<'_>) {
-        self.delete_next_batch(turn);
-        self.end_expired_history_recoveries(turn);
+    pub(crate) fn on_move_timer(&mut self, step: &mut Step<'_>) {
+        self.delete_next_batch(step);
+        self.end_expired_history_recoveries(step);
         let since = self.moves().since;
         if self.has_stage() && self.votes() && !self.is_removed() {
-            self.advance_transfers(turn);
-            self.advance_history_copies(turn);
-            self.propose_unadopted(turn);
+            self.advance_transfers(step);
+            self.advance_history_copies(step);
+            self.propose_unadopted(step);
             // The calls above may have revealed that this node has lost data.
             if self.votes()
                 && self.membership.moving.done < since
                 && self.shards_left() == 0
                 && !self.awaits_deletion()
                 && !self.stage_needs_late_writes()
-                && !self.stage_needs_replies(turn.now.monotonic)
+                && !self.stage_needs_replies(step.now.monotonic)
                 && !self.moves_unrecoverable_shard()
                 && !self.shards.keys().any(|it| self.stage_needs_seal(*it))
             {
                 if self.stage() == Some(Stage::Joint) {
-                    self.narrow_closed_timestamps(turn);
+                    self.narrow_closed_timestamps(step);
                 }
                 if self.has_missed() {
-                    turn.note(Note::CaughtUp);
+                    step.note(Note::CaughtUp);
                 }
-                self.membership.moving.store_completed_stage(turn, since);
-                self.name_store(turn);
-                self.send_heartbeats_now(turn);
+                self.membership.moving.store_completed_stage(step, since);
+                self.name_store(step);
+                self.send_heartbeats_now(step);
             }
-            self.watch_silence(turn.now.monotonic);
-            self.advance_chain(turn);
+            self.watch_silence(step.now.monotonic);
+            self.advance_chain(step);
         } else if self.votes() && !self.membership.lost_histories.is_empty() {
-            self.advance_history_copies(turn);
+            self.advance_history_copies(step);
         }
-        self.schedule_move(turn.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
+        self.schedule_move(step.now.monotonic + Duration::from_millis(MOVE_STEP_MS));
     }
 
     /// Whether this node should hold a shard whose earlier records it is still deleting.
@@ -583,7 +583,7 @@ impl Replica {
         })
     }
 
-    fn delete_next_batch(&mut self, turn: &mut Turn<'_>) {
+    fn delete_next_batch(&mut self, step: &mut Step<'_>) {
         let (mut room, mut returns) = (self.batches.shard_deletion_records, false);
         while room > 0
             && let Some((shard, (family, after))) = self.membership.moving.leaving.pop_first()
@@ -593,7 +593,7 @@ impl Replica {
                 "a node does not hold a shard while it deletes its records"
             );
             let Some(of) = FAMILIES.get(family) else {
-                turn.delete(Family::Meta, layout::leaving(shard));
+                step.delete(Family::Meta, layout::leaving(shard));
                 returns |= self.placement_of(shard).holders().contains(self.me.node);
                 continue;
             };
@@ -603,18 +603,18 @@ impl Replica {
                 true => self.indexes.entries_of_stored(key, record),
                 false => Vec::new(),
             };
-            let next = match delete_after(turn, *of, shard, &after, &mut room, &entries) {
+            let next = match delete_after(step, *of, shard, &after, &mut room, &entries) {
                 Ok(Some(last)) if !self.rules.broken(Mutant::DeletionEndsAfterBatch) => {
                     (family, last)
                 }
                 Ok(_) => (family + 1, Bytes::new()),
                 Err(damage) if !damage.key.is_empty() => {
-                    turn.delete(*of, damage.key.clone());
-                    self.indexes.sweep_after_damage(turn, shard.keyspace);
+                    step.delete(*of, damage.key.clone());
+                    self.indexes.sweep_after_damage(step, shard.keyspace);
                     (family, damage.key)
                 }
                 Err(damage) => {
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                     room = 0;
                     (family, after)
                 }
@@ -622,13 +622,13 @@ impl Replica {
             self.membership.moving.leaving.insert(shard, next);
         }
         if returns {
-            self.place_shards(turn);
-            self.begin_stage(turn);
+            self.place_shards(step);
+            self.begin_stage(step);
             // This node ignored the log positions that peers reported for a shard during its deletion, so a recovering node makes the peers
             // report them again. A new replica receives them in the next stage anyway, but a node restored from an old disk image may get
             // the shard back after the last stage.
             if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
-                self.forget_closed_timestamps(turn);
+                self.forget_closed_timestamps(step);
             }
         }
     }

@@ -46,7 +46,7 @@ use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::membership::transfer::Fetches;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::delete_after;
 use crate::version::{Ballot, Origin, ShardEpoch};
 
@@ -102,11 +102,11 @@ impl Membership {
     /// Starts recovery unless it is already running. The node stops voting and hides `shards`, which must be all its shards.
     pub(crate) fn lose<'a>(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shards: impl Iterator<Item = &'a ShardId>,
         last_ping_before: u64,
     ) {
-        self.lose_vote(turn);
+        self.lose_vote(step);
         self.loss.get_or_insert_with(|| LossRecovery {
             hidden: shards.copied().collect(),
             last_ping_before,
@@ -189,7 +189,7 @@ impl Replica {
     /// Stops hiding a shard once enough of its replicas have sent their rows, or once this node has released it.
     pub(in crate::replica::membership) fn unhide_if_fetched(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
     ) {
         let Some(loss) = self
@@ -212,7 +212,7 @@ impl Replica {
             loss.fetches.want(shard, None);
             loss.hidden.remove(&shard);
             if loss.hidden.is_empty() {
-                turn.note(Note::Refilled);
+                step.note(Note::Refilled);
             }
         }
     }
@@ -226,28 +226,28 @@ impl Replica {
     }
 
     /// Advances the recovery of a node that has lost data, and readmits the node when recovery is complete.
-    pub(crate) fn advance_recovery(&mut self, turn: &mut Turn<'_>) {
-        self.forget_released_unrecoverable(turn);
-        let Some(obstacle) = self.obstacle(turn.now.monotonic) else {
+    pub(crate) fn advance_recovery(&mut self, step: &mut Step<'_>) {
+        self.forget_released_unrecoverable(step);
+        let Some(obstacle) = self.obstacle(step.now.monotonic) else {
             return;
         };
         let may_vote = matches!(obstacle, Obstacle::Fetching | Obstacle::Silent(_));
         if may_vote {
             // A node that found a damaged record has so far only stopped voting. Now that nothing rules out recovery, start it, which also
             // hides the node's shards. This does nothing if recovery is already running.
-            self.lose_data(turn);
+            self.lose_data(step);
         }
-        self.fetch_rows(turn);
+        self.fetch_rows(step);
         if may_vote
             && self.shards_hidden() == 0
             && !self.awaits_deletion()
             && !self.awaits_renewal()
         {
-            self.fetch_votes(turn);
+            self.fetch_votes(step);
         }
     }
 
-    fn fetch_rows(&mut self, turn: &mut Turn<'_>) {
+    fn fetch_rows(&mut self, step: &mut Step<'_>) {
         let Some(loss) = &self.membership.loss else {
             return;
         };
@@ -260,10 +260,10 @@ impl Replica {
             self.begin_recovery_phase(RecoveryPhase::Rows, fetches);
         }
         for shard in &hidden {
-            self.unhide_if_fetched(turn, *shard);
+            self.unhide_if_fetched(step, *shard);
         }
         if !hidden.is_empty() {
-            self.advance_transfers(turn);
+            self.advance_transfers(step);
         }
     }
 
@@ -273,11 +273,11 @@ impl Replica {
         }
     }
 
-    fn fetch_votes(&mut self, turn: &mut Turn<'_>) {
+    fn fetch_votes(&mut self, step: &mut Step<'_>) {
         let Some(loss) = &mut self.membership.loss else {
             return;
         };
-        let wall = Hlc::from_ms(turn.now.wall_ms);
+        let wall = Hlc::from_ms(step.now.wall_ms);
         if matches!(loss.part, RecoveryPhase::Rows) {
             loss.part =
                 RecoveryPhase::Clock(wall.plus_ms(CLOCK_AHEAD_MAX_MS + 1).max(self.clock.last()));
@@ -293,24 +293,24 @@ impl Replica {
             let all = lost.map(|(shard, _)| (*shard, Bytes::new()));
             loss.part = RecoveryPhase::Slots(lost_before, all.collect());
         }
-        if let Some(lost_before) = self.drop_own_slots(turn) {
-            self.plan_votes(turn, lost_before);
+        if let Some(lost_before) = self.drop_own_slots(step) {
+            self.plan_votes(step, lost_before);
         }
         if self.is_recovering_votes() {
-            self.advance_transfers(turn);
+            self.advance_transfers(step);
             if self.has_all_votes()
                 && self.awaited_deciders().is_empty()
                 && !self.has_blanks()
-                && self.propose_gap(turn)
+                && self.propose_gap(step)
             {
-                self.vote_again(turn);
+                self.vote_again(step);
             }
         }
     }
 
     /// Deletes the next batch of this store's own votes (its *slots*). Returns the timestamp in [`RecoveryPhase::Slots`] once all of them
     /// are deleted.
-    fn drop_own_slots(&mut self, turn: &mut Turn<'_>) -> Option<Hlc> {
+    fn drop_own_slots(&mut self, step: &mut Step<'_>) -> Option<Hlc> {
         let RecoveryPhase::Slots(lost_before, left) = &mut self.membership.loss.as_mut()?.part
         else {
             return None;
@@ -320,14 +320,14 @@ impl Replica {
             && let Some((shard, after)) = left.pop_first()
         {
             self.strong.forget_accepted(shard);
-            match delete_after(turn, Family::Slot, shard, &after, &mut room, &|_, _| {
+            match delete_after(step, Family::Slot, shard, &after, &mut room, &|_, _| {
                 Vec::new()
             }) {
                 Ok(_) if self.rules.broken(Mutant::LostSlotsKeptAfterBatch) => {}
                 Ok(last) => left.extend(last.map(|it| (shard, it))),
                 Err(damage) => {
                     left.insert(shard, after);
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                     return None;
                 }
             }
@@ -335,9 +335,9 @@ impl Replica {
         left.is_empty().then_some(*lost_before)
     }
 
-    fn fresh_epoch(&mut self, turn: &Turn<'_>) -> ShardEpoch {
+    fn fresh_epoch(&mut self, step: &Step<'_>) -> ShardEpoch {
         ShardEpoch {
-            n: self.clock.tick(turn.now).0,
+            n: self.clock.tick(step.now).0,
             proposer: self.me.node.0,
         }
     }
@@ -348,12 +348,12 @@ impl Replica {
         holders.filter(|it| *it != self.me.node).collect()
     }
 
-    fn plan_votes(&mut self, turn: &mut Turn<'_>, lost_before: Hlc) {
+    fn plan_votes(&mut self, step: &mut Step<'_>, lost_before: Hlc) {
         debug_assert!(
             self.is_lost() && self.shards_hidden() == 0,
             "a lost node recovers votes only after all rows"
         );
-        let epoch = self.fresh_epoch(turn);
+        let epoch = self.fresh_epoch(step);
         let (mut fetches, mut shards) = (Fetches::default(), BTreeMap::new());
         for shard in self.shards.keys().copied() {
             fetches.want(shard, self.other_holders(shard));
@@ -365,7 +365,7 @@ impl Replica {
         let votes = VoteRecovery {
             lost_before,
             shards,
-            blank_below: self.forget_seals(turn),
+            blank_below: self.forget_seals(step),
             gap: None,
         };
         self.begin_recovery_phase(RecoveryPhase::Votes(votes), fetches);
@@ -374,7 +374,7 @@ impl Replica {
     /// The data to request for a shard during recovery. `None` if this node is not recovering.
     pub(in crate::replica::membership) fn need_after_loss(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
     ) -> Option<Need> {
         let RecoveryPhase::Votes(votes) = &self.membership.loss.as_ref()?.part else {
@@ -389,7 +389,7 @@ impl Replica {
         Some(Need::Votes(Rejoin {
             epoch: votes.shards.get(&shard)?.epoch,
             logs: own.collect(),
-            ballot: self.fresh_ballot(turn),
+            ballot: self.fresh_ballot(step),
         }))
     }
 
@@ -400,7 +400,7 @@ impl Replica {
     /// newer epoch too, and queries all replicas of the shard again.
     pub(in crate::replica::membership) fn is_of_epoch_wanted(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         page: &Page,
     ) -> bool {
         let Some(votes) = self.membership.vote_recovery_mut() else {
@@ -412,7 +412,7 @@ impl Replica {
         }
         let epoch = match page.epoch.n > votes.lost_before.0 {
             true => page.epoch,
-            false => self.fresh_epoch(turn),
+            false => self.fresh_epoch(step),
         };
         let holders = self.other_holders(page.shard);
         if let Some(loss) = &mut self.membership.loss

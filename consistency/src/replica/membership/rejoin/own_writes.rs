@@ -17,7 +17,7 @@ use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::session::Context;
 
 /// The most timestamps of later writes that are in doubt. The session of an older one is served, and learns of a loss from the gap.
@@ -43,9 +43,9 @@ impl Membership {
 
 impl Replica {
     /// Makes the assumption, if this node is its region's only writer of a shard. The caller must store the record.
-    pub(super) fn assume_own_writes(&mut self, turn: &Turn<'_>) {
+    pub(super) fn assume_own_writes(&mut self, step: &Step<'_>) {
         if self.tally.examples().any(|it| self.is_only_writer(it)) {
-            let now = self.clock.moment(turn.now);
+            let now = self.clock.moment(step.now);
             self.membership.note_own_entry(now);
             self.membership.partial.record.has_assumed_writes = true;
         }

@@ -32,7 +32,7 @@ use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 use crate::replica::summaries::SummaryAudit;
 use crate::replica::{Replica, Standing};
@@ -110,26 +110,26 @@ impl PartialConfirmation {
     }
 
     /// Stores the record, which requires stored format 5.
-    pub(super) fn store(&self, turn: &mut Turn<'_>) {
-        turn.store(Family::Meta, layout::UNCONFIRMED.into(), &self.record);
+    pub(super) fn store(&self, step: &mut Step<'_>) {
+        step.store(Family::Meta, layout::UNCONFIRMED.into(), &self.record);
     }
 
     /// Deletes the record, because the whole store is confirmed. A late answer can still reveal a loss, whose gap must then cover the
     /// assumed writes.
-    pub(super) fn end(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn end(&mut self, step: &mut Step<'_>) {
         let ended = UnconfirmedStarts {
             has_assumed_writes: self.record.has_assumed_writes,
             ..UnconfirmedStarts::default()
         };
         if self.record != ended {
             self.record = ended;
-            turn.delete(Family::Meta, layout::UNCONFIRMED.into());
+            step.delete(Family::Meta, layout::UNCONFIRMED.into());
         }
     }
 
     /// Deletes the record and ends the assumption, because the store is recovered.
-    pub(super) fn end_after_recovery(&mut self, turn: &mut Turn<'_>) {
-        self.end(turn);
+    pub(super) fn end_after_recovery(&mut self, step: &mut Step<'_>) {
+        self.end(step);
         self.record.has_assumed_writes = false;
     }
 }
@@ -153,8 +153,8 @@ impl Replica {
     }
 
     /// Starts or extends partial confirmation, if the startup check has had no result in time.
-    pub(crate) fn confirm_partly(&mut self, turn: &mut Turn<'_>) {
-        if !self.uses_unconfirmed_store(turn.now.monotonic)
+    pub(crate) fn confirm_partly(&mut self, step: &mut Step<'_>) {
+        if !self.uses_unconfirmed_store(step.now.monotonic)
             || !self.allows(Capability::PartialConfirmation)
         {
             return;
@@ -172,15 +172,15 @@ impl Replica {
         partial.record.verified.extend(verified);
         partial.witnesses.extend(&added);
         if is_first {
-            self.assume_own_writes(turn);
-            self.wake_all_sessions(turn);
+            self.assume_own_writes(step);
+            self.wake_all_sessions(step);
         }
-        self.membership.partial.store(turn);
+        self.membership.partial.store(step);
         if !added.is_empty() {
             // The witnesses have so far ignored shorter logs and vouching in this node's heartbeats.
             self.announce_all_logs_again();
-            self.commit_confirmed_entries(turn);
-            self.send_heartbeats_now(turn);
+            self.commit_confirmed_entries(step);
+            self.send_heartbeats_now(step);
         }
     }
 

@@ -59,7 +59,7 @@ use crate::replica::membership::reconfigure::moving::{
 use crate::replica::peer::Peer;
 use crate::replica::pending::JobId;
 use crate::replica::shard::{LogStates, Shard};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{read_meta, read_named};
 use crate::replica::{LocalNode, Opened, Replica, Timer};
 
@@ -260,62 +260,62 @@ pub fn next_start(previous: u64, wall: Duration, random: u64) -> u64 {
 
 impl Membership {
     /// Stops voting, because this node has lost data or cannot rule that out.
-    pub(crate) fn lose_vote(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn lose_vote(&mut self, step: &mut Step<'_>) {
         if self.standing != Standing::Lost {
             self.standing = Standing::Lost;
-            self.store_loss(turn);
-            turn.emit(InternalEvent::VoteLost);
+            self.store_loss(step);
+            step.emit(InternalEvent::VoteLost);
         }
     }
 
     /// Durably records the loss, which invalidates this store's promises and its record of completed rebalancing stages.
-    fn store_loss(&mut self, turn: &mut Turn<'_>) {
+    fn store_loss(&mut self, step: &mut Step<'_>) {
         debug_assert!(
             self.standing == Standing::Lost,
             "a node stops voting before it discards its votes"
         );
-        turn.note(Note::DataLost);
-        turn.store(Family::Meta, layout::LOST.into(), &1u64);
-        self.deciding.forget_votes(turn);
-        self.moving.store_completed_stage(turn, 0);
+        step.note(Note::DataLost);
+        step.store(Family::Meta, layout::LOST.into(), &1u64);
+        self.deciding.forget_votes(step);
+        self.moving.store_completed_stage(step, 0);
     }
 }
 
 impl Replica {
     /// Handles the first event after startup.
-    pub(crate) fn on_started(&mut self, turn: &mut Turn<'_>) {
-        self.eventual.recent_mut().begin_start(turn.now);
+    pub(crate) fn on_started(&mut self, step: &mut Step<'_>) {
+        self.eventual.recent_mut().begin_start(step.now);
         if self.membership.raised_start >= self.me.start {
-            self.raise_start(turn, self.membership.raised_start);
+            self.raise_start(step, self.membership.raised_start);
         }
         if self.is_lost() {
-            self.membership.store_loss(turn);
-            self.lose_data(turn);
+            self.membership.store_loss(step);
+            self.lose_data(step);
         }
         if matches!(self.membership.standing, Standing::Asking { .. }) {
             self.membership.held_back.until =
-                turn.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
+                step.now.monotonic + Duration::from_millis(START_ANSWERED_MS);
             self.set_timer(self.membership.held_back.until, Timer::Answered);
             let sure = VerifiedPrefix {
                 sequence: self.sequence_to_remember(),
                 newest: self.membership.opened_newest,
             };
-            turn.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
+            step.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
             if self.allows(Capability::PartialConfirmation) {
-                self.membership.partial.store(turn);
+                self.membership.partial.store(step);
             }
         }
-        self.emit_all_dispensable(turn);
-        self.vote_if_vouched_for(turn);
-        self.schedule_heartbeats(turn);
-        self.schedule_maintenance(turn);
-        self.schedule_collection(turn.now.monotonic);
+        self.emit_all_dispensable(step);
+        self.vote_if_vouched_for(step);
+        self.schedule_heartbeats(step);
+        self.schedule_maintenance(step);
+        self.schedule_collection(step.now.monotonic);
         self.set_timer(
-            turn.now.monotonic,
+            step.now.monotonic,
             Timer::Task(TaskKind::Slots(Bytes::new())),
         );
-        self.start_seal_checks(turn);
-        self.begin_stage(turn);
+        self.start_seal_checks(step);
+        self.begin_stage(step);
     }
 
     /// The store sequence that peers must remember for this store until they have confirmed it. It is at least 1, so that peers can detect
@@ -325,13 +325,13 @@ impl Replica {
     }
 
     /// The store sequence, including the writes of this step.
-    pub(crate) fn current_sequence(&self, turn: &Turn<'_>) -> u64 {
-        self.store_sequence + u64::from(turn.has_written())
+    pub(crate) fn current_sequence(&self, step: &Step<'_>) -> u64 {
+        self.store_sequence + u64::from(step.has_written())
     }
 
     /// The store sequence to put in a message for any peer. It excludes writes made while peers have not confirmed the store.
-    pub(crate) fn reported_sequence(&self, turn: &Turn<'_>) -> u64 {
-        let now = self.current_sequence(turn);
+    pub(crate) fn reported_sequence(&self, step: &Step<'_>) -> u64 {
+        let now = self.current_sequence(step);
         match self.membership.standing {
             Standing::Asking { .. } => now.min(self.sequence_to_remember()),
             Standing::Voting | Standing::Lost => now,
@@ -342,7 +342,7 @@ impl Replica {
     /// sequence, and fences its earlier starts.
     pub(crate) fn outdate_earlier_stores(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         of: NodeId,
         sequence: u64,
     ) {
@@ -351,29 +351,29 @@ impl Replica {
             peer.fence = peer.start;
             peer.seen_sequence = peer.seen_sequence.max(sequence);
             if known != (peer.fence, peer.seen_sequence) {
-                self.store_seen(turn, of);
+                self.store_seen(step, of);
             }
         }
     }
 
     /// Durably records that messages from a peer's earlier starts must be ignored.
-    pub(crate) fn fence_earlier_starts(&mut self, turn: &mut Turn<'_>, of: NodeId) {
+    pub(crate) fn fence_earlier_starts(&mut self, step: &mut Step<'_>, of: NodeId) {
         if let Some(peer) = self.peers.get_mut(&of).filter(|it| it.fence < it.start) {
             peer.fence = peer.start;
-            self.store_seen(turn, of);
+            self.store_seen(step, of);
         }
     }
 
     /// Handles a peer's startup check: durably fences its earlier starts, and replies with the highest store sequence seen from them.
-    pub(crate) fn on_start_ask(&mut self, turn: &mut Turn<'_>, from: NodeId) {
-        self.fence_earlier_starts(turn, from);
+    pub(crate) fn on_start_ask(&mut self, step: &mut Step<'_>, from: NodeId) {
+        self.fence_earlier_starts(step, from);
         let Some(peer) = self.peers.get(&from) else {
             return;
         };
         let (seen, seen_start) = (peer.seen_before, peer.start);
         let lost = self.is_lost();
         self.send(
-            turn,
+            step,
             from,
             Message::StartAnswer {
                 seen,
@@ -383,7 +383,7 @@ impl Replica {
         );
         // Send the configuration too. A node ignores a configuration version with new keyspaces until the sender has answered its startup
         // check (`reconfigure/configured.rs`).
-        self.send_configuration(turn, from);
+        self.send_configuration(step, from);
     }
 
     /// Whether this node still needs a peer's response to its startup check. A quorum lets the node vote, but a peer that was unreachable
@@ -401,22 +401,22 @@ impl Replica {
     }
 
     /// Sends the startup check to a peer.
-    pub(crate) fn send_startup_check(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(crate) fn send_startup_check(&mut self, step: &mut Step<'_>, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.start_check_sent_at = turn.now.monotonic;
-            self.send(turn, node, Message::StartAsk);
+            peer.start_check_sent_at = step.now.monotonic;
+            self.send(step, node, Message::StartAsk);
         }
     }
 
     /// Repeats overdue startup checks. A check is normally repeated when the peer's next scheduled heartbeat is due. However, each
     /// heartbeat that this node sends as a reply postpones the scheduled one, so constant replies would prevent the repetition.
-    pub(crate) fn repeat_startup_checks(&mut self, turn: &mut Turn<'_>) {
-        let (now, patience) = (turn.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
+    pub(crate) fn repeat_startup_checks(&mut self, step: &mut Step<'_>) {
+        let (now, patience) = (step.now.monotonic, Duration::from_millis(REPLICA_SILENT_MS));
         let peers = self.peers.iter();
         let overdue = peers.filter(|(_, it)| it.up && now >= it.start_check_sent_at + patience);
         for node in overdue.map(|it| *it.0).collect::<Vec<_>>() {
             if self.awaits_start_answer(node) || self.may_be_fenced_by(node) {
-                self.send_startup_check(turn, node);
+                self.send_startup_check(step, node);
             }
         }
     }
@@ -430,7 +430,7 @@ impl Replica {
     /// Handles a peer's response to the startup check.
     pub(crate) fn on_start_answer(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         seen: u64,
         seen_start: u64,
@@ -443,11 +443,11 @@ impl Replica {
             peer.has_reported_start = true;
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(seen);
-        self.check_last_writes(turn, seen);
+        self.check_last_writes(step, seen);
         if seen > self.verified_sequence(from) || seen_start > self.me.start {
-            self.lose_data(turn);
+            self.lose_data(step);
             if seen_start > self.me.start {
-                self.raise_start(turn, seen_start);
+                self.raise_start(step, seen_start);
             }
             return;
         }
@@ -462,20 +462,20 @@ impl Replica {
             if !lost || self.rules.broken(Mutant::LostPeerVouches) {
                 answered.insert(from);
                 self.note_confirmation(from, seen);
-                self.acknowledge_region(turn);
+                self.acknowledge_region(step);
             } else if let Some(peer) = self.peers.get_mut(&from) {
                 peer.answered_lost = true;
             }
-            self.vote_if_vouched_for(turn);
-            self.confirm_partly(turn);
+            self.vote_if_vouched_for(step);
+            self.confirm_partly(step);
         }
     }
 
     /// Raises this start's number, because peers drop messages from a start that is older than one they know. That start may have had a
     /// clock far in the future, so the number is stored. Otherwise every start until then would look like a data loss.
-    fn raise_start(&mut self, turn: &mut Turn<'_>, above: u64) {
+    fn raise_start(&mut self, step: &mut Step<'_>, above: u64) {
         self.me.start = next_start(above, Duration::ZERO, self.random.next());
-        turn.store(Family::Meta, layout::RAISED_START.into(), &self.me.start);
+        step.store(Family::Meta, layout::RAISED_START.into(), &self.me.start);
     }
 
     /// The time until which a request must wait, if any. A request that may append to a log waits for the startup check. A write also waits
@@ -504,9 +504,9 @@ impl Replica {
             && self.membership.opened_sequence > 1
     }
 
-    pub(crate) fn serve_held_back(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn serve_held_back(&mut self, step: &mut Step<'_>) {
         for id in std::mem::take(&mut self.membership.held_back.jobs) {
-            turn.emit(InternalEvent::Ready(id));
+            step.emit(InternalEvent::Ready(id));
         }
     }
 
@@ -515,7 +515,7 @@ impl Replica {
     /// - A quorum of its voters has confirmed the store.
     /// - All of its voters have responded, and a *wider* quorum has confirmed the store: that of a shard with more regions, or of
     ///   the whole cluster.
-    pub(crate) fn vote_if_vouched_for(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn vote_if_vouched_for(&mut self, step: &mut Step<'_>) {
         let Standing::Asking { answered } = &self.membership.standing else {
             return;
         };
@@ -548,7 +548,7 @@ impl Replica {
         let placement = |shard| Some(&*self.shards.get(&shard)?.placement);
         let lacks_answers = self.tally.examples().filter_map(placement).any(is_unheard)
             && !self.rules.broken(Mutant::SoleVoterUnasked);
-        if lacks_answers && turn.now.monotonic < self.membership.held_back.until {
+        if lacks_answers && step.now.monotonic < self.membership.held_back.until {
             return;
         }
         debug_assert!(
@@ -557,26 +557,26 @@ impl Replica {
         );
         if !self.membership.previous_start_confirmed || lacks_answers {
             // Start new logs. This store or the previous start may have lost the end of a log, and no peer could have detected that.
-            self.open_origin(turn);
+            self.open_origin(step);
         }
         // Report the log positions again. This node may have removed log entries, or may have reported that an unresponsive writer's logs
         // have ended (`sessions/vouching.rs`), and peers ignored such reports while it was not voting.
         self.announce_all_logs_again();
         self.membership.standing = Standing::Voting;
-        self.set_timer(turn.now.monotonic, Timer::Answered);
-        turn.store(
+        self.set_timer(step.now.monotonic, Timer::Answered);
+        step.store(
             Family::Meta,
             layout::SURE.to_vec().into(),
             &VerifiedPrefix::ALL,
         );
-        self.membership.partial.end(turn);
-        turn.note(Note::VotesAgain);
-        self.commit_pending_entries(turn);
-        self.send_heartbeats_now(turn);
+        self.membership.partial.end(step);
+        step.note(Note::VotesAgain);
+        self.commit_pending_entries(step);
+        self.send_heartbeats_now(step);
     }
 
     /// Sends heartbeats to all connected peers immediately, so that requests do not fail for lack of a quorum until the next scheduled one.
-    pub(crate) fn send_heartbeats_now(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn send_heartbeats_now(&mut self, step: &mut Step<'_>) {
         let up: Vec<NodeId> = self
             .peers
             .iter()
@@ -584,17 +584,17 @@ impl Replica {
             .map(|(n, _)| *n)
             .collect();
         for node in up {
-            self.send_heartbeat(turn, node);
+            self.send_heartbeat(step, node);
         }
-        self.schedule_heartbeats(turn);
+        self.schedule_heartbeats(step);
     }
 
     /// Durably records that this node has recovered from its loss.
-    pub(crate) fn store_readmitted(&self, turn: &mut Turn<'_>) {
+    pub(crate) fn store_readmitted(&self, step: &mut Step<'_>) {
         let incarnation = u64::from(self.me.incarnation);
-        turn.delete(Family::Meta, layout::LOST.into());
-        turn.delete(Family::Meta, layout::REMEMBERS.into());
-        turn.store(Family::Meta, layout::READMITTED.into(), &incarnation);
+        step.delete(Family::Meta, layout::LOST.into());
+        step.delete(Family::Meta, layout::REMEMBERS.into());
+        step.store(Family::Meta, layout::READMITTED.into(), &incarnation);
     }
 }
 

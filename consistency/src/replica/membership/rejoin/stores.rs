@@ -45,7 +45,7 @@ use crate::unstable::{Effect, Message};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{read_meta, read_named};
 
 /// The value of the `layout::LATE` record while the *late writes*, which only this node's previous store had, still have to be merged.
@@ -175,12 +175,12 @@ impl Replica {
     /// Records a third node's report that a peer's store was created after an eviction.
     pub(in crate::replica::membership) fn raise_renewed(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         node: NodeId,
         at: Hlc,
     ) {
         if node != self.me.node && self.renewed(node) < at {
-            self.set_renewed(turn, node, at);
+            self.set_renewed(step, node, at);
         }
     }
 
@@ -240,7 +240,7 @@ impl Replica {
     /// about its own store overrides the configuration, because an older store may have been restored.
     pub(crate) fn on_heartbeat_evictions(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         heartbeat: &Heartbeat,
     ) -> bool {
@@ -252,26 +252,26 @@ impl Replica {
             peer.settled = others.filter(|it| it.merged).copied().collect();
         }
         if self.renewed(from) != at {
-            self.set_renewed(turn, from, at);
+            self.set_renewed(step, from, at);
         }
-        self.on_undecided_evictions(turn, from, heartbeat);
+        self.on_undecided_evictions(step, from, heartbeat);
         !self.is_outdated(from) || self.rules.broken(Mutant::OutdatedHeard)
     }
 
-    pub(super) fn set_renewed(&mut self, turn: &mut Turn<'_>, node: NodeId, at: Hlc) {
+    pub(super) fn set_renewed(&mut self, step: &mut Step<'_>, node: NodeId, at: Hlc) {
         if self.renewed(node) < at {
             // Discard the node's earlier reports. Its outdated store may have reported where another writer's logs end
             // (`sessions/vouching.rs`), on the basis of entries that are now gone.
             self.forget_stated(node);
         }
-        self.forget_settled(turn, node);
+        self.forget_settled(step, node);
         self.membership.evicted.known.renewed.insert(node, at);
-        turn.store(Family::Meta, layout::renewed(node), &at);
+        step.store(Family::Meta, layout::renewed(node), &at);
     }
 
     /// Asks the host process for a new store if this node's store is outdated. This waits until a quorum of other nodes is voting: if one
     /// of them has lost its disk, this store may have the only remaining copy of a vote.
-    pub(crate) fn request_new_store(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn request_new_store(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
         let eviction = self
             .membership
@@ -286,9 +286,9 @@ impl Replica {
         let mut shards = self.shards.values();
         if self.is_lost() && shards.all(|held| held.logs.is_empty()) {
             // The store has no old data, so it need not be replaced.
-            return self.set_renewed(turn, me, eviction.at);
+            return self.set_renewed(step, me, eviction.at);
         }
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         // Require a recent heartbeat. A reconnected link does not show that the peer votes.
         let said = |peer: &Peer| {
             let silent = Duration::from_millis(PEER_SILENT_MS);
@@ -300,7 +300,7 @@ impl Replica {
             agrees && peer.is_some_and(|peer| peer.is_voting(now) && said(peer))
         };
         if self.all_voters().all(|voters| voters.reached(votes)) {
-            turn.push_effect(Effect::Outdated(eviction));
+            step.push_effect(Effect::Outdated(eviction));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::message::{SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::seals::{Seal, SealAttemptId, sealer};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_run;
 
 impl Replica {
@@ -37,47 +37,47 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_seal_prepare(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+    pub(super) fn on_seal_prepare(&mut self, step: &mut Step<'_>, from: NodeId, word: &Sealing) {
         let Sealing { writer, ballot, .. } = *word;
-        if self.can_reach_suspect(turn.now.monotonic, from, writer) {
+        if self.can_reach_suspect(step.now.monotonic, from, writer) {
             return;
         }
         if from == writer {
             // A deaf writer would not receive the promise. It would try again and again, and each attempt would end the vouching for it.
             let peer = self.peers.get(&writer);
-            if peer.is_some_and(|it| self.is_deaf(turn.now.monotonic, it))
+            if peer.is_some_and(|it| self.is_deaf(step.now.monotonic, it))
                 && !self.rules.broken(Mutant::DeafWriterPromised)
             {
                 return;
             }
             // The writer is sealing its own logs. If it has lost data, it counts as dead, so this node would start a competing seal. Pause
             // this node's attempts to let the writer finish.
-            self.membership.pause_seals(writer, turn.now.monotonic);
+            self.membership.pause_seals(writer, step.now.monotonic);
         }
         let (mut promised, mut refused) = (Vec::new(), Vec::new());
         for shard in word.tails.iter().map(|it| it.shard) {
             match self.seal_after_promise(shard, writer, ballot) {
                 Some(seal) => {
-                    self.keep_seal(turn, shard, writer, seal);
+                    self.keep_seal(step, shard, writer, seal);
                     promised.push(self.tail_of(shard, writer));
                 }
                 None => refused.push(shard),
             }
         }
         self.send_seal(
-            turn,
+            step,
             from,
             SealAttemptId { writer, ballot },
             SealStep::Promised,
             promised,
         );
-        self.refuse_seal(turn, from, writer, ballot, &refused);
+        self.refuse_seal(step, from, writer, ballot, &refused);
     }
 
     /// Repeats a promise, with the entries that the proposer lacks.
     pub(super) fn promise_with_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         word: &Sealing,
     ) {
@@ -89,9 +89,9 @@ impl Replica {
         let tail_pairs = tail_pairs
             .map(|it| (self.tail_of(it.shard, writer), it))
             .collect();
-        let tails = self.with_entries(turn, tail_pairs);
+        let tails = self.with_entries(step, tail_pairs);
         self.send_seal(
-            turn,
+            step,
             from,
             SealAttemptId { writer, ballot },
             SealStep::Promised,
@@ -103,7 +103,7 @@ impl Replica {
     /// add.
     pub(super) fn with_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         tail_pairs: Vec<(Tail, &Tail)>,
     ) -> Vec<Tail> {
         let (mut room, mut tails) = (self.batches.pull_bytes, Vec::new());
@@ -111,11 +111,11 @@ impl Replica {
             for (origin, end) in tail.ends.iter().copied() {
                 let first = theirs.end(origin).saturating_add(1);
                 if first <= end && room > 0 {
-                    match read_run(turn, tail.shard, origin, first..=end, &mut room) {
+                    match read_run(step, tail.shard, origin, first..=end, &mut room) {
                         // The result is empty if the entries are truncated. They are then committed, and the peer gets their effects with a
                         // copy of the shard's rows.
                         Ok(run) => tail.runs.extend((!run.entries.is_empty()).then_some(run)),
-                        Err(damage) => drop(self.handle_damage(turn, damage)),
+                        Err(damage) => drop(self.handle_damage(step, damage)),
                     }
                 }
             }
@@ -131,15 +131,15 @@ impl Replica {
     /// `None` if it has promised a higher ballot.
     pub(super) fn take_tail(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         attempt: SealAttemptId,
         tail: &mut Tail,
     ) -> Option<bool> {
         let SealAttemptId { writer, ballot } = attempt;
         let shard = tail.shard;
         let seal = self.seal_after_promise(shard, writer, ballot)?;
-        let seal = self.seal_after_choice(turn, shard, writer, seal, tail.term);
-        self.keep_seal(turn, shard, writer, seal);
+        let seal = self.seal_after_choice(step, shard, writer, seal, tail.term);
+        self.keep_seal(step, shard, writer, seal);
         for mut run in std::mem::take(&mut tail.runs) {
             let wanted = tail
                 .end(run.origin)
@@ -148,7 +148,7 @@ impl Replica {
             run.entries
                 .truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
             if run.origin.node == writer && !run.entries.is_empty() {
-                self.take_run(turn, shard, run, 0);
+                self.take_run(step, shard, run, 0);
             }
         }
         Some(
@@ -170,7 +170,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_seal_accept(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
+    pub(super) fn on_seal_accept(&mut self, step: &mut Step<'_>, from: NodeId, word: Sealing) {
         let (writer, ballot) = (word.writer, word.ballot);
         debug_assert!(
             writer != self.me.node,
@@ -180,14 +180,14 @@ impl Replica {
         let (mut accepted, mut lacking, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for mut tail in word.tails {
             let shard = tail.shard;
-            match self.take_tail(turn, attempt, &mut tail) {
+            match self.take_tail(step, attempt, &mut tail) {
                 Some(true) => {
                     let seal = self.seal_of(shard, writer);
                     // A duplicate request must not truncate entries that the writer has appended since.
                     if seal.accepted < ballot {
-                        self.cut_logs(turn, writer, &tail);
+                        self.cut_logs(step, writer, &tail);
                         self.keep_seal(
-                            turn,
+                            step,
                             shard,
                             writer,
                             Seal {
@@ -202,14 +202,14 @@ impl Replica {
                 None => refused.push(shard),
             }
         }
-        self.send_seal(turn, from, attempt, SealStep::Accepted, accepted);
-        self.send_seal(turn, from, attempt, SealStep::Lacks, lacking);
-        self.refuse_seal(turn, from, writer, ballot, &refused);
+        self.send_seal(step, from, attempt, SealStep::Accepted, accepted);
+        self.send_seal(step, from, attempt, SealStep::Lacks, lacking);
+        self.refuse_seal(step, from, writer, ballot, &refused);
     }
 
     /// Applies a chosen seal, which commits the logs up to its ends. A replica that has all those entries *vouches* for the writer, unless
     /// the writer itself proposed the seal: its heartbeats state that the writer has written nothing beyond the ends.
-    pub(super) fn on_seal_chosen(&mut self, turn: &mut Turn<'_>, word: &Sealing) {
+    pub(super) fn on_seal_chosen(&mut self, step: &mut Step<'_>, word: &Sealing) {
         let Sealing { writer, ballot, .. } = *word;
         let mut is_news = false;
         for tail in &word.tails {
@@ -217,26 +217,26 @@ impl Replica {
             let Some(seal) = self.seal_after_promise(shard, writer, ballot) else {
                 continue;
             };
-            let mut seal = self.seal_after_choice(turn, shard, writer, seal, ballot);
-            if self.apply_tail(turn, tail) && ballot.origin != sealer(writer) {
+            let mut seal = self.seal_after_choice(step, shard, writer, seal, ballot);
+            if self.apply_tail(step, tail) && ballot.origin != sealer(writer) {
                 is_news |= seal.chosen_in.replace(self.moves().since).is_none();
                 self.note_assigned(shard);
             }
-            self.keep_seal(turn, shard, writer, seal);
-            self.progressed(turn, shard);
+            self.keep_seal(step, shard, writer, seal);
+            self.progressed(step, shard);
         }
         if is_news {
-            turn.note(Note::ReplicaClosed);
-            self.send_heartbeats_now(turn);
+            step.note(Note::ReplicaClosed);
+            self.send_heartbeats_now(step);
         }
     }
 
     /// Applies the local entries up to the ends. Returns whether the ends were reached.
-    pub(super) fn apply_tail(&mut self, turn: &mut Turn<'_>, tail: &Tail) -> bool {
+    pub(super) fn apply_tail(&mut self, step: &mut Step<'_>, tail: &Tail) -> bool {
         let shard = tail.shard;
         for (origin, end) in &tail.ends {
             let upto = self.held_to(shard, *origin).min(*end);
-            self.apply_up_to(turn, shard, *origin, upto);
+            self.apply_up_to(step, shard, *origin, upto);
         }
         let held = self.shards.get(&shard);
         held.is_some_and(|held| {

@@ -20,7 +20,7 @@ use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::seals::{Seal, SealAttemptId};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::version::Ballot;
 
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl Replica {
     /// Ends a shard's round. If it was the attempt's last round, the next attempt may start after `pause`.
     fn end_round(
         &mut self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         writer: NodeId,
         shard: ShardId,
         pause: Duration,
@@ -98,7 +98,7 @@ impl Replica {
         let round = rounds.remove(&shard)?;
         if rounds.is_empty() {
             sealer.attempts.remove(&writer);
-            sealer.pauses.insert(writer, turn.now.monotonic + pause);
+            sealer.pauses.insert(writer, step.now.monotonic + pause);
         }
         Some(round)
     }
@@ -116,28 +116,28 @@ impl Replica {
 
     fn send_seal_messages(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         attempt: SealAttemptId,
-        step: SealStep,
+        seal_step: SealStep,
         words: TailsByNode,
     ) {
         for (node, tails) in words {
-            self.send_seal(turn, node, attempt, step, tails);
+            self.send_seal(step, node, attempt, seal_step, tails);
         }
     }
 
     /// Starts an attempt. If the proposer is a neighbour, it promises last, once enough other replicas have promised. If the proposer is
     /// the only replica that cannot hear the writer, it therefore keeps accepting the writer's entries. If the proposer is the writer, it
     /// promises first, and commits nothing from then on.
-    pub(super) fn propose_seal(&mut self, turn: &mut Turn<'_>, writer: NodeId, shards: &[ShardId]) {
-        let (me, ballot) = (self.me.node, self.fresh_seal(turn));
+    pub(super) fn propose_seal(&mut self, step: &mut Step<'_>, writer: NodeId, shards: &[ShardId]) {
+        let (me, ballot) = (self.me.node, self.fresh_seal(step));
         let (mut words, mut rounds, mut own) = (TailsByNode::new(), BTreeMap::new(), Vec::new());
         for shard in shards.iter().copied() {
             let Some(seal) = self.seal_after_promise(shard, writer, ballot) else {
                 continue;
             };
             if writer == me {
-                self.keep_seal(turn, shard, me, seal);
+                self.keep_seal(step, shard, me, seal);
                 own.push(self.tail_of(shard, me));
             }
             let round = SealRound {
@@ -154,15 +154,15 @@ impl Replica {
             .attempts
             .insert(writer, SealAttempt { ballot, rounds });
         let attempt = SealAttemptId { writer, ballot };
-        self.send_seal_messages(turn, attempt, SealStep::Prepare, words);
-        self.send_seal(turn, me, attempt, SealStep::Promised, own);
+        self.send_seal_messages(step, attempt, SealStep::Prepare, words);
+        self.send_seal(step, me, attempt, SealStep::Promised, own);
         let is_enough = |it: &&ShardId| writer != me && self.is_covered(writer, **it, true);
         let alone = shards
             .iter()
             .filter(is_enough)
             .map(|it| Tail::of(*it))
             .collect();
-        self.send_seal(turn, me, attempt, SealStep::Prepare, alone);
+        self.send_seal(step, me, attempt, SealStep::Prepare, alone);
     }
 
     /// Whether the replicas that have promised so far together have every entry that may be committed. If `assumed` is set, this node
@@ -186,7 +186,7 @@ impl Replica {
             || self.rules.broken(Mutant::SealsAlone)
     }
 
-    pub(super) fn on_seal_promised(&mut self, turn: &mut Turn<'_>, from: NodeId, word: Sealing) {
+    pub(super) fn on_seal_promised(&mut self, step: &mut Step<'_>, from: NodeId, word: Sealing) {
         let (attempt, writer) = (SealAttemptId::of(&word), word.writer);
         let (me, any_ballot) = (self.me.node, self.rules.broken(Mutant::Longest));
         let (mut own, mut known) = (Vec::new(), Vec::new());
@@ -211,31 +211,31 @@ impl Replica {
                 }
             }
         }
-        self.send_seal(turn, me, attempt, SealStep::Prepare, own);
+        self.send_seal(step, me, attempt, SealStep::Prepare, own);
         if !known.is_empty() {
             // Record the peers' store sequences (their counts of writes), so that this node can detect a peer that forgets its promise.
-            self.store_all_seen(turn);
-            self.send_seal_accepts(turn, attempt, &known);
+            self.store_all_seen(step);
+            self.send_seal_accepts(step, attempt, &known);
         }
     }
 
     /// Whether this node has the entries up to the selected ends. `None` if the round cannot continue.
     fn holds_tail(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         attempt: SealAttemptId,
         tail: &mut Tail,
     ) -> Option<bool> {
         let (me, shard) = (self.me.node, tail.shard);
         if attempt.writer != me || self.is_lost() {
-            return self.take_tail(turn, attempt, tail);
+            return self.take_tail(step, attempt, tail);
         }
         let is_longer = |(origin, end): &(_, _)| {
             *end > self.held_to(shard, *origin) && !self.has_ended_with_loss(*origin)
         };
         if tail.term > self.seal_of(shard, me).term || tail.ends.iter().any(is_longer) {
             // This node wrote entries that its store does not have.
-            self.lose_data(turn);
+            self.lose_data(step);
             return None;
         }
         Some(true)
@@ -244,7 +244,7 @@ impl Replica {
     /// Sends accept requests for shards whose ends are selected. Fetches missing entries first.
     fn send_seal_accepts(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         attempt: SealAttemptId,
         shards: &[ShardId],
     ) {
@@ -256,7 +256,7 @@ impl Replica {
             };
             let mut tail = std::mem::replace(&mut round.tail, Tail::of(shard));
             let others: Vec<NodeId> = round.promised.keys().copied().collect();
-            let phase = match self.holds_tail(turn, attempt, &mut tail) {
+            let phase = match self.holds_tail(step, attempt, &mut tail) {
                 Some(true) => {
                     self.address(&mut accepts, attempt.writer, &tail);
                     proposed.push(shard);
@@ -269,7 +269,7 @@ impl Replica {
                     SealPhase::Entries
                 }
                 None => {
-                    self.abandon_seal_round(turn, attempt.writer, shard);
+                    self.abandon_seal_round(step, attempt.writer, shard);
                     continue;
                 }
             };
@@ -277,15 +277,15 @@ impl Replica {
                 (round.tail, round.phase) = (tail, phase);
             }
         }
-        self.send_seal_messages(turn, attempt, SealStep::Lacks, lacks);
-        self.send_seal_messages(turn, attempt, SealStep::Accept, accepts);
-        self.choose(turn, attempt, &proposed);
+        self.send_seal_messages(step, attempt, SealStep::Lacks, lacks);
+        self.send_seal_messages(step, attempt, SealStep::Accept, accepts);
+        self.choose(step, attempt, &proposed);
     }
 
     /// Repeats an accept request, with the entries that the replica lacks.
     pub(super) fn resend_accept_with_entries(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         word: &Sealing,
     ) {
@@ -296,11 +296,11 @@ impl Replica {
             let round = round.filter(|it| matches!(it.phase, SealPhase::Acceptances(_)));
             tail_pairs.extend(round.map(|it| (it.tail.clone(), theirs)));
         }
-        let tails = self.with_entries(turn, tail_pairs);
-        self.send_seal(turn, from, attempt, SealStep::Accept, tails);
+        let tails = self.with_entries(step, tail_pairs);
+        self.send_seal(step, from, attempt, SealStep::Accept, tails);
     }
 
-    pub(super) fn on_seal_accepted(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+    pub(super) fn on_seal_accepted(&mut self, step: &mut Step<'_>, from: NodeId, word: &Sealing) {
         let attempt = SealAttemptId::of(word);
         let shards: Vec<ShardId> = word.tails.iter().map(|it| it.shard).collect();
         for shard in &shards {
@@ -310,11 +310,11 @@ impl Replica {
                 accepted.insert(from);
             }
         }
-        self.choose(turn, attempt, &shards);
+        self.choose(step, attempt, &shards);
     }
 
     /// Announces the ends that a majority has accepted. If this node is the writer, it starts its new term at those ends.
-    fn choose(&mut self, turn: &mut Turn<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
+    fn choose(&mut self, step: &mut Step<'_>, attempt: SealAttemptId, shards: &[ShardId]) {
         let SealAttemptId { writer, ballot } = attempt;
         let (is_own, early) = (writer == self.me.node, self.rules.broken(Mutant::SaysEarly));
         let (mut words, mut chosen) = (TailsByNode::new(), Vec::new());
@@ -331,21 +331,21 @@ impl Replica {
                 }
                 _ => false,
             };
-            if is_chosen && let Some(round) = self.end_round(turn, writer, shard, Duration::ZERO) {
+            if is_chosen && let Some(round) = self.end_round(step, writer, shard, Duration::ZERO) {
                 self.address(&mut words, writer, &round.tail);
                 chosen.push(round.tail);
             }
         }
         if !chosen.is_empty() {
-            self.store_all_seen(turn);
-            self.send_seal_messages(turn, attempt, SealStep::Chosen, words);
+            self.store_all_seen(step);
+            self.send_seal_messages(step, attempt, SealStep::Chosen, words);
             if is_own {
-                self.begin_own_term(turn, ballot, &chosen);
+                self.begin_own_term(step, ballot, &chosen);
             }
         }
     }
 
-    fn begin_own_term(&mut self, turn: &mut Turn<'_>, ballot: Ballot, tails: &[Tail]) {
+    fn begin_own_term(&mut self, step: &mut Step<'_>, ballot: Ballot, tails: &[Tail]) {
         let (me, mut rest) = (self.me.node, Vec::new());
         debug_assert!(
             ballot.origin.node == me,
@@ -357,7 +357,7 @@ impl Replica {
                 .all(|it| self.seal_of(it.shard, me).promised == ballot),
             "a writer starts a term only under its latest promise"
         );
-        turn.note(Note::TermBegun);
+        step.note(Note::TermBegun);
         for tail in tails {
             let seal = Seal {
                 promised: ballot,
@@ -365,38 +365,38 @@ impl Replica {
                 term: ballot,
                 chosen_in: Some(self.moves().since),
             };
-            self.keep_seal(turn, tail.shard, me, seal);
+            self.keep_seal(step, tail.shard, me, seal);
             for (origin, end) in &tail.ends {
-                self.commit_own(turn, tail.shard, *origin, *end);
+                self.commit_own(step, tail.shard, *origin, *end);
             }
-            self.apply_tail(turn, tail);
-            rest.extend(self.take_all_rest(turn, tail.shard));
+            self.apply_tail(step, tail);
+            rest.extend(self.take_all_rest(step, tail.shard));
             // Truncate the logs at the chosen ends. After a data loss, an earlier attempt may have fetched further entries of a log that
             // this store does not list as its own.
-            self.cut_logs(turn, me, tail);
-            self.progressed(turn, tail.shard);
+            self.cut_logs(step, me, tail);
+            self.progressed(step, tail.shard);
         }
-        self.publish_again(turn, rest);
+        self.publish_again(step, rest);
     }
 
-    fn abandon_seal_round(&mut self, turn: &Turn<'_>, writer: NodeId, shard: ShardId) {
+    fn abandon_seal_round(&mut self, step: &Step<'_>, writer: NodeId, shard: ShardId) {
         let pause = self.random.jitter(Duration::from_millis(SEAL_TURN_MS));
-        self.end_round(turn, writer, shard, pause);
+        self.end_round(step, writer, shard, pause);
     }
 
     /// Handles a rejection from a replica that has promised other ballots. If this node is the writer and those ballots are higher than its
     /// term, it needs a new term. If they are not higher, it sends its current term to the replica.
-    pub(super) fn on_seal_refused(&mut self, turn: &mut Turn<'_>, from: NodeId, word: &Sealing) {
+    pub(super) fn on_seal_refused(&mut self, step: &mut Step<'_>, from: NodeId, word: &Sealing) {
         let (me, writer) = (self.me.node, word.writer);
         let mut terms = BTreeMap::<Ballot, Vec<Tail>>::new();
         for Tail { shard, ballot, .. } in &word.tails {
             if *ballot > word.ballot && self.round(SealAttemptId::of(word), *shard).is_some() {
-                self.abandon_seal_round(turn, writer, *shard);
+                self.abandon_seal_round(step, writer, *shard);
             }
             let seal = self.seal_of(*shard, writer);
             if writer == me && *ballot > seal.promised {
                 self.keep_seal(
-                    turn,
+                    step,
                     *shard,
                     me,
                     Seal {
@@ -410,7 +410,7 @@ impl Replica {
         }
         for (term, tails) in terms {
             self.send_seal(
-                turn,
+                step,
                 from,
                 SealAttemptId {
                     writer: me,
@@ -421,7 +421,7 @@ impl Replica {
             );
         }
         if writer == me {
-            self.seal_writer_if_due(turn, me);
+            self.seal_writer_if_due(step, me);
         }
     }
 }

@@ -14,14 +14,14 @@ use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
 use crate::register::paged::Paging;
 use crate::replica::Replica;
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::replica::stored::{read_page, read_run};
 
 impl Replica {
     /// Builds the response to a request. `None` if this node cannot respond yet, in which case the requester retries.
     pub(crate) fn answer_fetch(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         fetch: &Fetch,
     ) -> Option<Page> {
@@ -43,17 +43,17 @@ impl Replica {
         if let Need::Votes(Rejoin { epoch, .. }) = fetch.need {
             // The requester has lost its data. Mark the stores that it used before the loss as outdated, so that no vote that it cast from
             // those stores counts from now on.
-            self.outdate_earlier_stores(turn, from, epoch.n);
+            self.outdate_earlier_stores(step, from, epoch.n);
             if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
-                self.adopt_epoch(turn, shard, epoch);
+                self.adopt_epoch(step, shard, epoch);
                 if page.epoch > epoch {
                     return Some(page);
                 }
             }
             page.epoch = epoch;
         }
-        let filled = self.fill_page(turn, from, fetch, &mut page);
-        let filled = filled.map_err(|damage| self.handle_damage(turn, damage));
+        let filled = self.fill_page(step, from, fetch, &mut page);
+        let filled = filled.map_err(|damage| self.handle_damage(step, damage));
         filled.ok().map(|()| page)
     }
 
@@ -63,7 +63,7 @@ impl Replica {
 
     fn fill_page(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         to: NodeId,
         fetch: &Fetch,
         page: &mut Page,
@@ -71,7 +71,7 @@ impl Replica {
         let (shard, room) = (fetch.shard, self.page_bytes());
         let (slots, more) = match fetch.votes {
             Votes::None => (Vec::new(), false),
-            _ => read_page(turn, Family::Slot, shard, &fetch.after, room, false)?,
+            _ => read_page(step, Family::Slot, shard, &fetch.after, room, false)?,
         };
         let needs_request_ids =
             fetch.votes != Votes::Ballots && !self.rules.broken(Mutant::PagedRequestIdsNotCopied);
@@ -81,7 +81,7 @@ impl Replica {
                 continue;
             };
             let Accepted { ballot, value } = match needs_request_ids {
-                true => self.decode_accepted(turn, &row, record)?,
+                true => self.decode_accepted(step, &row, record)?,
                 false => {
                     Accepted::from_slot_record(record).map_err(|e| damaged(Family::Slot, &e))?
                 }
@@ -89,7 +89,7 @@ impl Replica {
             if Paging::of_record(record).is_some() {
                 id_bytes += value.request_ids().estimated_bytes();
             }
-            let vote = self.voted(turn, row, ballot, value, fetch.votes);
+            let vote = self.voted(step, row, ballot, value, fetch.votes);
             page.votes.push(vote);
             // Limit the size of the request IDs separately. They are stored in records of their own, which can lie beyond the records that
             // `read_page` counted.
@@ -106,7 +106,7 @@ impl Replica {
         match &fetch.need {
             Need::Stage => {
                 page.logs = self.logged_in(shard);
-                (page.statements, page.seen) = self.report_absent_nodes(turn, shard);
+                (page.statements, page.seen) = self.report_absent_nodes(step, shard);
             }
             // List only applied entries. An uncommitted entry may need the requester's own acknowledgement to commit, so the requester must
             // not wait for it.
@@ -115,7 +115,7 @@ impl Replica {
                 page.logs = applied.map(|it| (it.origin, it.seq)).collect();
             }
             Need::Votes(rejoin) => {
-                page.remains = Some(Box::new(self.remains_of(turn, shard, to, rejoin)?));
+                page.remains = Some(Box::new(self.remains_of(step, shard, to, rejoin)?));
             }
         }
         Ok(())
@@ -123,7 +123,7 @@ impl Replica {
 
     fn remains_of(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         node: NodeId,
         rejoin: &Rejoin,
@@ -134,7 +134,7 @@ impl Replica {
             self.membership.abandon_seals(shard);
         }
         let set = self.own_set(shard).filter(|it| it.has(node)).cloned();
-        let (logs, tails) = self.logs_of(turn, shard, node, &rejoin.logs)?;
+        let (logs, tails) = self.logs_of(step, shard, node, &rejoin.logs)?;
         let peer = self.peers.get(&node);
         Ok(Remains {
             logs,
@@ -142,7 +142,7 @@ impl Replica {
             closed: self.closed_timestamp(shard, node),
             seen: peer.map_or(0, |peer| peer.seen_before.max(peer.seen_sequence)),
             roster: set.as_ref().map(|it| self.membership.rosters.known(it)),
-            acceptor: set.and_then(|it| self.promise_next_roster(turn, it, rejoin.ballot)),
+            acceptor: set.and_then(|it| self.promise_next_roster(step, it, rejoin.ballot)),
         })
     }
 
@@ -151,7 +151,7 @@ impl Replica {
     /// possibly uncommitted entries after the requester's positions `theirs`, because no other request fetches those entries.
     fn logs_of(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         node: NodeId,
         theirs: &[Prefix],
@@ -171,7 +171,7 @@ impl Replica {
             let has = Prefix::position(theirs, *origin);
             if near && has >= log.applied && has < log.logged && room > 0 {
                 let seqs = has + 1..=log.logged;
-                tails.push(read_run(turn, shard, *origin, seqs, &mut room)?);
+                tails.push(read_run(step, shard, *origin, seqs, &mut room)?);
             }
         }
         let prefix = |(origin, seq)| Prefix { origin, seq };

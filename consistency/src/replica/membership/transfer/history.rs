@@ -29,7 +29,7 @@ use crate::key::{NodeId, ShardId};
 use crate::limits::{COPY_BYTES_PER_SECOND, HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::{Capability, History, HistoryPage, HistoryRequest, HistoryRun, Message};
 
 /// The progress of the history copies. After a restart, the node queries the old replicas again, but
@@ -129,12 +129,12 @@ impl Replica {
     }
 
     /// Repeats overdue requests and starts on further shards, once this node has the rows of all shards.
-    pub(crate) fn advance_history_copies(&mut self, turn: &mut Turn<'_>) {
-        self.finish_expired_histories(turn);
+    pub(crate) fn advance_history_copies(&mut self, step: &mut Step<'_>) {
+        self.finish_expired_histories(step);
         if self.awaits_rows() {
             return;
         }
-        let (now, requests) = (turn.now.monotonic, &self.membership.moving.history.requests);
+        let (now, requests) = (step.now.monotonic, &self.membership.moving.history.requests);
         let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
         let waiting = self
             .shards_awaiting_history()
@@ -160,15 +160,15 @@ impl Replica {
             .take(room);
         let due: Vec<ShardId> = overdue.map(|it| *it.0).chain(waiting).chain(lost).collect();
         for shard in due {
-            self.request_history(turn, shard);
+            self.request_history(step, shard);
         }
     }
 
     /// Finishes the shards whose missing entries have expired. The store may not delete any entries of an unfinished shard, so a stalled
     /// rebalancing would otherwise fill the disk.
-    fn finish_expired_histories(&mut self, turn: &Turn<'_>) {
+    fn finish_expired_histories(&mut self, step: &Step<'_>) {
         let unfinished = self.membership.moving.history.with_horizons.iter().copied();
-        let expired = unfinished.filter(|it| self.missing_history(turn.now, *it).is_empty());
+        let expired = unfinished.filter(|it| self.missing_history(step.now, *it).is_empty());
         for shard in expired.collect::<Vec<_>>() {
             self.membership.moving.history.finish(shard);
         }
@@ -204,18 +204,18 @@ impl Replica {
         sources.into_iter().filter_map(rank).min().map(|it| it.1)
     }
 
-    fn finish_history_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        self.end_history_recovery(turn, shard);
+    fn finish_history_copy(&mut self, step: &mut Step<'_>, shard: ShardId) {
+        self.end_history_recovery(step, shard);
         self.membership.moving.history.finish(shard);
     }
 
     /// Requests the next page. If no source is available or the rate limit applies, the timer tries again.
-    fn request_history(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
-        let now = turn.now.monotonic;
+    fn request_history(&mut self, step: &mut Step<'_>, shard: ShardId) {
+        let now = step.now.monotonic;
         let previous = self.membership.moving.history.requests.remove(&shard);
         let sources = self.history_sources(shard);
         if sources.is_empty() {
-            return self.finish_history_copy(turn, shard);
+            return self.finish_history_copy(step, shard);
         }
         let nearest = self.nearest_source(now, sources);
         let wants_entries =
@@ -233,9 +233,9 @@ impl Replica {
         };
         let request = HistoryRequest {
             round,
-            since: self.history_cutoff(turn.now, shard),
+            since: self.history_cutoff(step.now, shard),
             logs: match wants_entries {
-                true => self.missing_history(turn.now, shard),
+                true => self.missing_history(step.now, shard),
                 false => Vec::new(),
             },
         };
@@ -247,7 +247,7 @@ impl Replica {
         };
         self.membership.moving.history.requests.insert(shard, open);
         self.send(
-            turn,
+            step,
             peer,
             Message::History(History::Request(shard, request)),
         );
@@ -255,7 +255,7 @@ impl Replica {
 
     pub(crate) fn on_history_page(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         page: HistoryPage,
@@ -274,7 +274,7 @@ impl Replica {
         let under_way = self.moves().under_way.as_ref();
         let rate = under_way.map_or(COPY_BYTES_PER_SECOND, |it| it.max_rate);
         let bytes: usize = page.runs.iter().map(HistoryRun::bytes).sum();
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         match self.is_arriving(shard) {
             true => self.membership.note_copied(now, bytes, rate),
             false => self
@@ -283,12 +283,12 @@ impl Replica {
                 .count_against_rate(now, bytes, rate),
         }
         let (cluster, of_shard) = page.horizons;
-        self.inherit_horizons(turn, shard, cluster, of_shard);
-        self.extend_history(turn, shard, page.runs);
-        if self.missing_history(turn.now, shard).is_empty() {
-            self.finish_history_copy(turn, shard);
+        self.inherit_horizons(step, shard, cluster, of_shard);
+        self.extend_history(step, shard, page.runs);
+        if self.missing_history(step.now, shard).is_empty() {
+            self.finish_history_copy(step, shard);
         } else if wants_entries {
-            self.request_history(turn, shard);
+            self.request_history(step, shard);
         }
     }
 }
@@ -298,7 +298,7 @@ impl Replica {
     /// Replies with a page, unless this node is still copying the requested part of the history. The requester then repeats the request.
     pub(crate) fn on_history_request(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         request: &HistoryRequest,
@@ -316,8 +316,8 @@ impl Replica {
         let page = HistoryPage {
             round: request.round,
             horizons: self.horizons_of(shard),
-            runs: self.read_history(turn, shard, request),
+            runs: self.read_history(step, shard, request),
         };
-        self.send(turn, from, Message::History(History::Page(shard, page)));
+        self.send(step, from, Message::History(History::Page(shard, page)));
     }
 }

@@ -13,7 +13,7 @@ use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::unstable::Capability;
 
@@ -50,34 +50,34 @@ impl Replica {
     }
 
     /// Plans to copy the missing history of a shard, unless a rebalancing brings it.
-    pub(crate) fn plan_history_recovery(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn plan_history_recovery(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let is_due = self.allows(Capability::BackgroundHistoryCopy)
             && !self.is_arriving(shard)
-            && !self.missing_history(turn.now, shard).is_empty()
+            && !self.missing_history(step.now, shard).is_empty()
             && !self.rules.broken(Mutant::HistoryNotRecovered);
         if is_due && self.membership.lost_histories.0.insert(shard) {
-            turn.store(Family::Meta, layout::missing_history(shard), &1u64);
-            self.withdraw_dispensable(turn, shard);
-            self.schedule_move(turn.now.monotonic);
+            step.store(Family::Meta, layout::missing_history(shard), &1u64);
+            self.withdraw_dispensable(step, shard);
+            self.schedule_move(step.now.monotonic);
         }
     }
 
     /// Stops recovering the history of a shard, and lets the store delete its discarded entries again.
-    pub(crate) fn end_history_recovery(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn end_history_recovery(&mut self, step: &mut Step<'_>, shard: ShardId) {
         if self.membership.lost_histories.0.remove(&shard) {
             self.membership.moving.history.reset(shard);
-            turn.delete(Family::Meta, layout::missing_history(shard));
-            self.emit_shard_dispensable(turn, shard);
+            step.delete(Family::Meta, layout::missing_history(shard));
+            self.emit_shard_dispensable(step, shard);
         }
     }
 
     /// Ends the recovery of the histories whose missing entries have expired. An unreachable source would otherwise keep the store from
     /// deleting any entries of its shards.
-    pub(crate) fn end_expired_history_recoveries(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn end_expired_history_recoveries(&mut self, step: &mut Step<'_>) {
         let shards = self.membership.lost_histories.shards();
-        let expired = shards.filter(|it| self.missing_history(turn.now, *it).is_empty());
+        let expired = shards.filter(|it| self.missing_history(step.now, *it).is_empty());
         for shard in expired.collect::<Vec<_>>() {
-            self.end_history_recovery(turn, shard);
+            self.end_history_recovery(step, shard);
         }
     }
 }

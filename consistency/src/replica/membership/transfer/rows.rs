@@ -44,7 +44,7 @@ use crate::replica::indexes::has_unchecked_value;
 use crate::replica::listing::decode_row;
 use crate::replica::peer::PullPurpose;
 use crate::replica::shard::{LogState, RowCopy, Shard};
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{range_after, read_named, read_page};
 
 impl RowCopy {
@@ -69,7 +69,7 @@ fn ends_of(ends: &[End]) -> BTreeMap<Origin, (Seq, Hlc)> {
 }
 
 /// Whether this replica has no row in the page's key range, and the page has no duplicate rows.
-fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
+fn holds_none(step: &Step<'_>, page: &Snapshot) -> bool {
     let (Some((first, _)), Some((last, _))) = (page.rows.first(), page.rows.last()) else {
         return true;
     };
@@ -77,7 +77,7 @@ fn holds_none(turn: &Turn<'_>, page: &Snapshot) -> bool {
         return false;
     };
     let mut is_empty = true;
-    let scanned = turn.scan(Family::Data, first.as_bytes(), &behind, &mut |_, _| {
+    let scanned = step.scan(Family::Data, first.as_bytes(), &behind, &mut |_, _| {
         is_empty = false;
         ControlFlow::Break(())
     });
@@ -94,7 +94,7 @@ impl Replica {
     /// the rows after the key `after`.
     pub(crate) fn on_pull(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         shard: ShardId,
         have: &[Prefix],
@@ -111,27 +111,27 @@ impl Replica {
         let needs_rows =
             held.logs.iter().any(lacks) || retired.is_some_and(|it| it < held.watermarks.retired);
         if let Some(after) = after.clone().filter(|_| needs_rows) {
-            return self.send_page_of_rows(turn, from, shard, after);
+            return self.send_page_of_rows(step, from, shard, after);
         }
-        match (self.entries_beyond(turn, shard, &have), after) {
-            (Err(damage), _) => drop(self.handle_damage(turn, damage)),
+        match (self.entries_beyond(step, shard, &have), after) {
+            (Err(damage), _) => drop(self.handle_damage(step, damage)),
             // Send rows if requested entries are missing from the store although the log positions list them. This happens if the store was
             // rolled back to log positions from before the entries were truncated.
             (Ok((runs, _)), Some(after)) if runs.iter().any(|it| it.entries.is_empty()) => {
-                self.send_page_of_rows(turn, from, shard, after)
+                self.send_page_of_rows(step, from, shard, after)
             }
-            (Ok((runs, more)), _) => self.send_entries(turn, from, shard, runs, more),
+            (Ok((runs, more)), _) => self.send_entries(step, from, shard, runs, more),
         }
     }
 
     /// Sends a page of a shard's rows, starting after the key `after`.
-    fn send_page_of_rows(&mut self, turn: &mut Turn<'_>, to: NodeId, shard: ShardId, after: Bytes) {
+    fn send_page_of_rows(&mut self, step: &mut Step<'_>, to: NodeId, shard: ShardId, after: Bytes) {
         let room = self.retention.page_bytes;
         let whole = !self.rules.broken(Mutant::SnapshotCutsKeys);
-        let (records, more) = match read_page(turn, Family::Data, shard, &after, room, whole) {
+        let (records, more) = match read_page(step, Family::Data, shard, &after, room, whole) {
             Ok(page) => page,
             Err(damage) => {
-                self.handle_damage(turn, damage);
+                self.handle_damage(step, damage);
                 return;
             }
         };
@@ -148,7 +148,7 @@ impl Replica {
             more,
             retired,
         };
-        self.send(turn, to, Message::Snapshot(page));
+        self.send(step, to, Message::Snapshot(page));
     }
 }
 
@@ -167,7 +167,7 @@ impl Replica {
     /// The key after which this peer's next page of a shard should start. `None` if another peer is sending the pages.
     pub(crate) fn page_wanted(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         shard: ShardId,
         peer: NodeId,
     ) -> Option<Bytes> {
@@ -175,7 +175,7 @@ impl Replica {
         let Some(progress) = progress else {
             return Some(Bytes::new());
         };
-        let now = turn.now.monotonic;
+        let now = step.now.monotonic;
         let patience = Duration::from_millis(TRANSFER_ROWS_MS);
         let other = progress.from.filter(|(from, at)| {
             let answers = self.peers.get(from).is_some_and(|peer| peer.reachable(now));
@@ -185,22 +185,22 @@ impl Replica {
     }
 
     /// Handles a page of rows from a peer.
-    pub(crate) fn on_page_of_rows(&mut self, turn: &mut Turn<'_>, from: NodeId, page: Snapshot) {
+    pub(crate) fn on_page_of_rows(&mut self, step: &mut Step<'_>, from: NodeId, page: Snapshot) {
         let shard = page.shard;
         let rows = page.rows.iter();
         let bytes = rows.map(|(row, record)| row.as_bytes().len() + record.len());
-        self.note_copied(turn.now.monotonic, shard, bytes.sum());
+        self.note_copied(step.now.monotonic, shard, bytes.sum());
         // A pull that timed out and was repeated gets two replies. If the second reply ended the pull of the next page, that page would
         // also be requested twice, and so would every page after it.
         if self.is_repeated_page(from, &page)
             && let Some(peer) = self.peers.get_mut(&from)
         {
-            return peer.extend_pulls(turn.now.monotonic);
+            return peer.extend_pulls(step.now.monotonic);
         }
         let requested = self
             .peers
             .get_mut(&from)
-            .and_then(|peer| peer.end_pull(shard, turn.now.monotonic));
+            .and_then(|peer| peer.end_pull(shard, step.now.monotonic));
         // A response to a pull that has timed out is still valid.
         let purpose = requested.unwrap_or(PullPurpose::Repair);
         let Some(held) = self.shards.get(&shard) else {
@@ -216,7 +216,7 @@ impl Replica {
         let mut progress = match held.copy.clone() {
             Some(progress) => progress,
             None => {
-                turn.note(Note::SnapshotBegun);
+                step.note(Note::SnapshotBegun);
                 RowCopy {
                     from: None,
                     after: Bytes::new(),
@@ -229,13 +229,13 @@ impl Replica {
         if self.rules.broken(Mutant::SnapshotEndsLate) {
             progress.ends = ends_of(&page.ends);
         }
-        progress.from = Some((from, turn.now.monotonic));
+        progress.from = Some((from, step.now.monotonic));
         progress.retired = progress.retired.min(page.retired);
-        let unfinished = news.then(|| self.delete_forgotten(turn, &page)).flatten();
-        if unfinished.as_ref() == Some(&page.after) || !self.join_page(turn, &page) {
+        let unfinished = news.then(|| self.delete_forgotten(step, &page)).flatten();
+        if unfinished.as_ref() == Some(&page.after) || !self.join_page(step, &page) {
             // The page could not be merged, because of unreadable local rows, a newer format, or damage in transit. An immediate retry
             // would not help.
-            return turn.note(Note::DamageMet);
+            return step.note(Note::DamageMet);
         }
         if let Some((last, _)) = page.rows.last() {
             progress.after = last.as_bytes().clone();
@@ -244,21 +244,21 @@ impl Replica {
             // If `delete_forgotten` stopped early, request the next page from the key that it reached. Some rows are then sent again, which
             // is safe because merging is idempotent.
             progress.after = unfinished.unwrap_or(progress.after);
-            turn.store(Family::Meta, layout::snapshot(shard), &progress);
+            step.store(Family::Meta, layout::snapshot(shard), &progress);
             self.keep_progress(shard, progress);
-            return self.pull(turn, from, shard, purpose);
+            return self.pull(step, from, shard, purpose);
         }
-        turn.note(Note::SnapshotTaken);
-        self.forget_copy(turn, shard);
-        self.adopt_retired(turn, shard, progress.retired);
+        step.note(Note::SnapshotTaken);
+        self.forget_copy(step, shard);
+        self.adopt_retired(step, shard, progress.retired);
         let before = self.applied_in(shard);
-        self.reach_ends(turn, shard, &progress.ends);
-        self.progressed(turn, shard);
+        self.reach_ends(step, shard, &progress.ends);
+        self.progressed(step, shard);
         // Pull from the same peer again only if the copy advanced a log position. Otherwise, repeating it would not help, so try the other
         // peers.
         match self.applied_in(shard) > before {
-            true => self.pull(turn, from, shard, purpose),
-            false => self.pull_from_other_peers(turn, shard),
+            true => self.pull(step, from, shard, purpose),
+            false => self.pull_from_other_peers(step, shard),
         }
     }
 
@@ -271,9 +271,9 @@ impl Replica {
     }
 
     /// Merges the rows of a page into the local rows. Returns whether all of them could be decoded.
-    fn join_page(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> bool {
+    fn join_page(&mut self, step: &mut Step<'_>, page: &Snapshot) -> bool {
         // A new replica has none of these rows. One range scan then replaces a lookup for each row.
-        let is_new = holds_none(turn, page);
+        let is_new = holds_none(step, page);
         for (row, encoded) in &page.rows {
             let Ok(record) = Record::from_record(encoded) else {
                 return false;
@@ -286,15 +286,15 @@ impl Replica {
             let is_unchecked =
                 has_unchecked_value(&record) && (!is_new || record.chosen == Ballot::ZERO);
             let changed = match is_new {
-                true => Ok(self.join_to(turn, row, None, record, Some(encoded), page.retired)),
-                false => self.join_row(turn, row, record, page.retired),
+                true => Ok(self.join_to(step, row, None, record, Some(encoded), page.retired)),
+                false => self.join_row(step, row, record, page.retired),
             };
             match changed {
-                Ok(true) if is_unchecked => self.queue_unchecked_row(turn, row),
+                Ok(true) if is_unchecked => self.queue_unchecked_row(step, row),
                 Ok(_) => {}
                 // The local row is damaged. `maintenance/repair` restores it.
                 Err(damage) => {
-                    self.handle_damage(turn, damage);
+                    self.handle_damage(step, damage);
                 }
             }
         }
@@ -315,12 +315,12 @@ impl Replica {
 
     /// Ends the copy in progress if log entries have delivered everything that it would bring. The pages can name entries that were lost
     /// with their sender's disk. No peer offers those, but their writer's closed timestamp passes them.
-    pub(crate) fn end_needless_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    pub(crate) fn end_needless_copy(&mut self, step: &mut Step<'_>, shard: ShardId) {
         // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Without that watermark,
         // the replica would never start voting.
         let awaits_pages = (self.is_lost() || self.is_learner(shard))
             && !self.rules.broken(Mutant::RetiredNotAwaited)
-            && self.page_wanted(turn, shard, self.me.node).is_none();
+            && self.page_wanted(step, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
             let reached = |(origin, (seq, hlc)): (&Origin, &(Seq, Hlc))| {
                 let is_passed = || self.resolved_in(shard, held, &[origin.node]) >= *hlc;
@@ -332,14 +332,14 @@ impl Replica {
             })
         });
         if needless {
-            self.forget_copy(turn, shard);
+            self.forget_copy(step, shard);
         }
     }
 
-    fn forget_copy(&mut self, turn: &mut Turn<'_>, shard: ShardId) {
+    fn forget_copy(&mut self, step: &mut Step<'_>, shard: ShardId) {
         let held = self.shards.get_mut(&shard);
         if held.and_then(|held| held.copy.take()).is_some() {
-            turn.delete(Family::Meta, layout::snapshot(shard));
+            step.delete(Family::Meta, layout::snapshot(shard));
         }
     }
 
@@ -354,7 +354,7 @@ impl Replica {
 
     /// Deletes the local rows in a page's key range that the sender has deleted and garbage-collected. There may be millions of such rows
     /// between two rows of the page, so the scan can stop early. It then returns the last key that it examined.
-    fn delete_forgotten(&mut self, turn: &mut Turn<'_>, page: &Snapshot) -> Option<Bytes> {
+    fn delete_forgotten(&mut self, step: &mut Step<'_>, page: &Snapshot) -> Option<Bytes> {
         let (from, end) = range_after(page.shard, &page.after)?;
         let last = page.rows.last().filter(|_| page.more);
         let to = last.map_or(end, |(row, _)| row.as_bytes().clone());
@@ -366,7 +366,7 @@ impl Replica {
                 .div_ceil(TRANSFER_ROW_BYTES)
                 .max(1);
         let (mut forgotten, mut last_key, mut is_unfinished) = (Vec::new(), None, false);
-        let scanned = turn.scan(Family::Data, &from, &to, &mut |key, value| {
+        let scanned = step.scan(Family::Data, &from, &to, &mut |key, value| {
             if room == 0 {
                 is_unfinished = true;
                 return ControlFlow::Break(());
@@ -387,26 +387,26 @@ impl Replica {
             // A damaged row ends the scan. Report the scan as unfinished, because more rows to delete may follow that row.
             is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
             last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
-            self.handle_damage(turn, damage);
+            self.handle_damage(step, damage);
         }
         for (row, indexed) in forgotten {
-            self.store_row(turn, &row, indexed, None);
+            self.store_row(step, &row, indexed, None);
         }
         last_key.filter(|_| is_unfinished)
     }
 
     /// Adopts the senders' `retired` watermark after a complete copy.
-    fn adopt_retired(&mut self, turn: &mut Turn<'_>, shard: ShardId, retired: Hlc) {
+    fn adopt_retired(&mut self, step: &mut Step<'_>, shard: ShardId, retired: Hlc) {
         if let Some(mut watermarks) = self.shards.get(&shard).map(|held| held.watermarks) {
             watermarks.retired = watermarks.retired.max(retired);
-            self.keep_watermarks(turn, shard, watermarks);
+            self.keep_watermarks(step, shard, watermarks);
         }
     }
 
     /// Advances each log to the copied position after a complete copy.
     fn reach_ends(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         ends: &BTreeMap<Origin, (Seq, Hlc)>,
     ) {
@@ -421,12 +421,12 @@ impl Replica {
             }
             if origin.node == self.me.node {
                 if log.logged < *seq {
-                    self.on_unknown_own_entries(turn, shard, *origin);
+                    self.on_unknown_own_entries(step, shard, *origin);
                 }
                 // Other replicas have applied more of this node's log than it knew, so those entries are committed.
                 match self.may_be_void(shard, *origin) {
                     true => drop(self.drop_uncommitted(shard, *origin, *seq)),
-                    false => self.commit_own(turn, shard, *origin, (*seq).min(log.logged)),
+                    false => self.commit_own(step, shard, *origin, (*seq).min(log.logged)),
                 }
             }
             let Some(held) = self.shards.get_mut(&shard) else {
@@ -437,13 +437,13 @@ impl Replica {
                 log.applied = *seq;
                 log.logged = log.logged.max(*seq);
                 log.hlc = log.hlc.max(*hlc);
-                self.begin_history(turn, shard, *origin, (*seq, *hlc));
+                self.begin_history(step, shard, *origin, (*seq, *hlc));
                 self.membership.moving.history.reset(shard);
                 if self.is_lost() {
-                    self.plan_history_recovery(turn, shard);
+                    self.plan_history_recovery(step, shard);
                 }
-                self.drop_entries(turn, shard, *origin, *seq);
-                self.acknowledge(turn, shard, *origin);
+                self.drop_entries(step, shard, *origin, *seq);
+                self.acknowledge(step, shard, *origin);
             }
             let _ = self.merge_clock(*hlc);
         }

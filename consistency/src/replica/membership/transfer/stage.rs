@@ -21,7 +21,7 @@ use crate::mutants::Mutant;
 use crate::quorum::Voters;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::version::Ballot;
 
 /// The data that this node still has to copy in the current stage.
@@ -214,7 +214,7 @@ impl Replica {
     /// to which the holder has all of that node's writes.
     pub(super) fn finish_stage_copy(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         from: NodeId,
         statements: &[Statement],
@@ -233,6 +233,6 @@ impl Replica {
             transfers.fetches.spare(shard, |it| spare.contains(&it));
         }
         transfers.fetches.spare(shard, |_| one_is_enough);
-        self.wake_sessions(turn, shard);
+        self.wake_sessions(step, shard);
     }
 }

@@ -26,7 +26,7 @@ use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::register::StrongValue;
 use crate::replica::Replica;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::value::State;
 use crate::version::Ballot;
 
@@ -34,14 +34,14 @@ impl Replica {
     /// Adopts the votes that are newer than this node's, and returns their number. `None` if a needed value was not sent.
     pub(super) fn adopt_votes(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         votes: &[Voted],
     ) -> Result<Option<usize>, Damaged> {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
-            let mut slot = self.load_slot_for_copy(turn, row, *ballot)?;
+            let mut slot = self.load_slot_for_copy(step, row, *ballot)?;
             #[cfg(feature = "mutants")]
-            if self.mutant_skips_vote(turn, vote, slot.accepted) {
+            if self.mutant_skips_vote(step, vote, slot.accepted) {
                 continue;
             }
             if self.is_lost() || self.rules.broken(Mutant::TakesBelowPromises) {
@@ -50,19 +50,19 @@ impl Replica {
             let is_outbid = slot.accepted < *ballot
                 && *ballot < slot.promised
                 && !self.rules.broken(Mutant::PromisedRowsLeftOut);
-            if is_outbid || (slot.accepted <= *ballot && self.may_be_outbid(turn, row, *ballot)) {
+            if is_outbid || (slot.accepted <= *ballot && self.may_be_outbid(step, row, *ballot)) {
                 let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
-                let due = turn.now.monotonic + patience + self.random.jitter(patience);
+                let due = step.now.monotonic + patience + self.random.jitter(patience);
                 let proposed = self.membership.transfers.proposed.entry(row.clone());
                 let (wanted, _) = proposed.or_insert((*ballot, due));
                 *wanted = (*wanted).max(*ballot);
             }
             if slot.accepted < *ballot && *ballot >= slot.promised {
-                let Some(value) = self.value_of(turn, vote) else {
+                let Some(value) = self.value_of(step, vote) else {
                     return Ok(None);
                 };
-                self.store_accepted(turn, row, *ballot, &value);
-                if let Ok(Some(known)) = self.record(turn, row) {
+                self.store_accepted(step, row, *ballot, &value);
+                if let Ok(Some(known)) = self.record(step, row) {
                     self.strong.note_chosen(row, known.chosen);
                 }
                 taken += 1;
@@ -73,8 +73,8 @@ impl Replica {
 
     /// Whether a node that the rebalancing continues without may have accepted a different value under a ballot above `ballot`. That is
     /// ruled out only if the local row shows that `ballot` or a later ballot was chosen.
-    fn may_be_outbid(&self, turn: &Turn<'_>, row: &Row, ballot: Ballot) -> bool {
-        let chosen = || self.record(turn, row).ok().flatten().map(|it| it.chosen);
+    fn may_be_outbid(&self, step: &Step<'_>, row: &Row, ballot: Ballot) -> bool {
+        let chosen = || self.record(step, row).ok().flatten().map(|it| it.chosen);
         !self.moves().absences.absent.is_empty()
             && self.votes()
             && chosen().is_none_or(|it| it < ballot)
@@ -82,10 +82,10 @@ impl Replica {
     }
 
     /// The complete value of a vote, if the value was sent and the local row can supply any state that was omitted.
-    fn value_of(&self, turn: &Turn<'_>, vote: &Voted) -> Option<Arc<StrongValue>> {
+    fn value_of(&self, step: &Step<'_>, vote: &Voted) -> Option<Arc<StrongValue>> {
         let mut value = vote.value.clone()?;
         if let Some(digest) = vote.bare {
-            let state = self.record(turn, &vote.row).ok().flatten()?.state;
+            let state = self.record(step, &vote.row).ok().flatten()?.state;
             if digest_of(&state) != digest && !self.rules.broken(Mutant::VoteOfOtherRow) {
                 return None;
             }
@@ -95,7 +95,7 @@ impl Replica {
     }
 
     /// Proposes the rows whose votes could not be adopted, until this node has accepted a newer ballot.
-    pub(crate) fn propose_unadopted(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn propose_unadopted(&mut self, step: &mut Step<'_>) {
         let rows = self
             .membership
             .transfers
@@ -105,19 +105,19 @@ impl Replica {
         let rows: Vec<_> = rows.map(|(row, it)| (row.clone(), *it)).collect();
         for (row, (ballot, due)) in rows {
             let is_enough = |accepted| {
-                accepted > ballot || (accepted == ballot && !self.may_be_outbid(turn, &row, ballot))
+                accepted > ballot || (accepted == ballot && !self.may_be_outbid(step, &row, ballot))
             };
             if self
-                .load_slot(turn, &row)
+                .load_slot(step, &row)
                 .is_ok_and(|it| is_enough(it.accepted))
             {
                 self.membership.transfers.proposed.remove(&row);
-            } else if turn.now.monotonic >= due
+            } else if step.now.monotonic >= due
                 && self.has_watermarks(row.shard())
                 && !self.strong.coordinates(&row)
-                && self.quorum_reachable(turn.now.monotonic, row.shard())
+                && self.quorum_reachable(step.now.monotonic, row.shard())
             {
-                self.propose_row(turn, row);
+                self.propose_row(step, row);
             }
         }
     }
@@ -133,7 +133,7 @@ impl Replica {
     /// Builds a vote with the requested amount of detail.
     pub(super) fn voted(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: Row,
         ballot: Ballot,
         mut value: Arc<StrongValue>,
@@ -141,7 +141,7 @@ impl Replica {
     ) -> Voted {
         let is_in_row = requested == Votes::BareValues
             && self
-                .record(turn, &row)
+                .record(step, &row)
                 .is_ok_and(|it| it.map(|it| it.state) == value.state);
         let left_out = is_in_row.then(|| Arc::make_mut(&mut value).state.take());
         Voted {

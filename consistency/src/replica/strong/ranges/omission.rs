@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::dead_runs::{Run, RunFinder, RunKind};
 use crate::replica::listing::Listing;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::range::{RangeQuery, RowStatus};
 use crate::unstable::{Capability, Scan};
 
@@ -28,7 +28,7 @@ impl Replica {
     /// Lists a page of a strong query. If `omits` is set, also returns the runs of the rows that it has omitted.
     pub(crate) fn list_strong(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         query: &RangeQuery,
         bytes_max: usize,
         at: Hlc,
@@ -36,12 +36,12 @@ impl Replica {
     ) -> Result<(Listing, RunFinder), Damaged> {
         let listing = match query {
             RangeQuery::Scan(scan) if omits => {
-                return self.list_omitting(turn, scan, bytes_max, at);
+                return self.list_omitting(step, scan, bytes_max, at);
             }
-            RangeQuery::Scan(scan) => self.list_scan(turn, scan, bytes_max, at, None)?,
+            RangeQuery::Scan(scan) => self.list_scan(step, scan, bytes_max, at, None)?,
             RangeQuery::Index(query) => {
                 let (mut listing, runs) =
-                    self.list_strong_entries(turn, query, bytes_max, at, omits)?;
+                    self.list_strong_entries(step, query, bytes_max, at, omits)?;
                 self.drop_false_entries(query, &mut listing);
                 return Ok((listing, runs));
             }
@@ -52,21 +52,21 @@ impl Replica {
     /// Makes the reads of [`Replica::list_strong`] for an index query, but does not parse the values.
     pub(crate) fn list_strong_entries(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         query: &IndexQuery,
         bytes_max: usize,
         at: Hlc,
         omits: bool,
     ) -> Result<(Listing, RunFinder), Damaged> {
         let skips = omits.then(|| self.skips(RunKind::Chosen, at));
-        self.list_entries(turn, query, bytes_max, at, skips, |row, record| {
-            Ok(omits && (record.retired || self.chosen_run_of(turn, row, record, at)?.is_some()))
+        self.list_entries(step, query, bytes_max, at, skips, |row, record| {
+            Ok(omits && (record.retired || self.chosen_run_of(step, row, record, at)?.is_some()))
         })
     }
 
     fn list_omitting(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         scan: &Scan,
         bytes_max: usize,
         at: Hlc,
@@ -74,14 +74,14 @@ impl Replica {
         // A restarted voter reads the slots of the whole page, so its page must stay short.
         let may_skip = self.strong.unsettled.is_complete(scan.shard());
         let skips = may_skip.then(|| self.skips(RunKind::Chosen, at));
-        let mut listing = self.list_scan(turn, scan, bytes_max, at, skips)?;
+        let mut listing = self.list_scan(step, scan, bytes_max, at, skips)?;
         let mut unlisted = std::mem::take(&mut listing.unlisted).into_iter().peekable();
         let mut omitted = RunFinder::default();
         for (index, listed) in std::mem::take(&mut listing.rows).into_iter().enumerate() {
             while let Some((_, run)) = unlisted.next_if(|it| it.0 == index) {
                 omitted.pass(Some(&run));
             }
-            let run = self.chosen_run_of(turn, &listed.row, &listed.record, at)?;
+            let run = self.chosen_run_of(step, &listed.row, &listed.record, at)?;
             omitted.pass(run.as_ref());
             if run.is_none() {
                 listing.rows.push(listed);
@@ -94,7 +94,7 @@ impl Replica {
     /// The run that consists of one row, if the row is dead at the time `at` and its state is known to be chosen.
     fn chosen_run_of(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         record: &Record,
         at: Hlc,
@@ -103,19 +103,19 @@ impl Replica {
             return Ok(None);
         };
         let is_chosen = record.is_chosen_write()
-            || self.status_of(turn, row, Some(record))? == RowStatus::Chosen
+            || self.status_of(step, row, Some(record))? == RowStatus::Chosen
             || self.rules.broken(Mutant::StrongScanOmitsUnchosen);
         Ok(is_chosen.then_some(run))
     }
 
     /// Confirms a reported row that this replica has omitted, if every voter that lists the row has the same state. Such a voter only lacks
     /// the proof, for example because it missed the accept request.
-    pub(super) fn confirm_omitted(&self, turn: &Turn<'_>, round: &Round, row: &Row) -> Option<Run> {
+    pub(super) fn confirm_omitted(&self, step: &Step<'_>, round: &Round, row: &Row) -> Option<Run> {
         round.omitted.as_ref()?;
         // The strong read of the row reports a damaged record.
-        let record = self.record(turn, row).ok()??;
+        let record = self.record(step, row).ok()??;
         let run = self
-            .chosen_run_of(turn, row, &record, round.moment)
+            .chosen_run_of(step, row, &record, round.moment)
             .ok()??;
         let digest = digest_of(&record);
         let mut listed = round.reports.values().filter_map(|report| {

@@ -21,7 +21,7 @@ use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
 use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{ListedRow, Listing};
-use crate::replica::step::{Turn, damaged};
+use crate::replica::step::{Step, damaged};
 use crate::unstable::Message;
 use crate::unstable::range::{
     Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
@@ -43,7 +43,7 @@ impl Replica {
     /// Sends a report to the serving replica. That replica passes its own rows in the range as `own`, so that it does not list them again.
     pub(crate) fn on_read_range(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         from: NodeId,
         request: &RangeRequest,
         own: Option<&[ListedRow]>,
@@ -52,7 +52,7 @@ impl Replica {
             .query
             .shards()
             .iter()
-            .all(|it| self.votes_for(turn.now.monotonic, *it, from))
+            .all(|it| self.votes_for(step.now.monotonic, *it, from))
         {
             return;
         }
@@ -62,21 +62,21 @@ impl Replica {
             .iter()
             .all(|it| self.strong.unsettled.is_complete(*it))
         {
-            self.hasten_slot_scan(turn.now.monotonic);
+            self.hasten_slot_scan(step.now.monotonic);
         }
-        match self.report_range(turn, request, own) {
+        match self.report_range(step, request, own) {
             Ok((report, runs)) => {
                 self.remember_runs(RunKind::Chosen, runs);
-                self.send(turn, from, Message::RangeReport(report));
+                self.send(step, from, Message::RangeReport(report));
             }
-            Err(damage) => drop(self.handle_damage(turn, damage)),
+            Err(damage) => drop(self.handle_damage(step, damage)),
         }
     }
 
     /// Returns the report, and the runs of the dead rows that it omits.
     pub(crate) fn report_range(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         request: &RangeRequest,
         own: Option<&[ListedRow]>,
     ) -> Result<(RangeReport, RunFinder), Damaged> {
@@ -88,9 +88,9 @@ impl Replica {
         report.shards.sort_unstable();
         let (listing, runs) = match own {
             Some(_) => (Listing::default(), RunFinder::default()),
-            None => self.list_reported(turn, &query, request.omission.as_ref())?,
+            None => self.list_reported(step, &query, request.omission.as_ref())?,
         };
-        let unsettled = match self.unsettled_rows(turn, &query.until(listing.next.as_ref()))? {
+        let unsettled = match self.unsettled_rows(step, &query.until(listing.next.as_ref()))? {
             Ok(rows) => rows,
             Err(obstacle) => {
                 (report.shards, report.obstacle) = (Vec::new(), Some(obstacle));
@@ -109,7 +109,7 @@ impl Replica {
             .chain(&listing.rows)
         {
             // The slot is exact, whereas the list in memory keeps a row whose entry arrived before its accept request.
-            let status = self.status_of(turn, &listed.row, Some(&listed.record))?;
+            let status = self.status_of(step, &listed.row, Some(&listed.record))?;
             let digest = if status == RowStatus::Unsettled {
                 0
             } else {
@@ -168,7 +168,7 @@ impl Replica {
     /// Lists the rows that this voter reports to another replica.
     fn list_reported(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         query: &RangeQuery,
         omission: Option<&Omission>,
     ) -> Result<(Listing, RunFinder), Damaged> {
@@ -176,9 +176,9 @@ impl Replica {
         let bytes_max = 2 * self.batches.listed_bytes;
         let at = omission.map_or(Hlc::ZERO, |it| it.moment);
         let (mut listing, runs) =
-            self.list_strong(turn, query, bytes_max, at, omission.is_some())?;
+            self.list_strong(step, query, bytes_max, at, omission.is_some())?;
         for row in omission.into_iter().flat_map(|it| &it.except) {
-            if let Some(record) = self.record(turn, row)?.filter(|it| !it.retired) {
+            if let Some(record) = self.record(step, row)?.filter(|it| !it.retired) {
                 listing.rows.push(ListedRow {
                     position: row.as_bytes().clone(),
                     row: row.clone(),
@@ -191,11 +191,11 @@ impl Replica {
 
     pub(super) fn status_of(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         row: &Row,
         record: Option<&Record>,
     ) -> Result<RowStatus, Damaged> {
-        let Some(stored) = turn.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))? else {
+        let Some(stored) = step.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))? else {
             return Ok(RowStatus::Settled);
         };
         let Accepted { ballot, value } =
@@ -215,7 +215,7 @@ impl Replica {
     /// The unsettled rows that a query may select.
     fn unsettled_rows(
         &self,
-        turn: &Turn<'_>,
+        step: &Step<'_>,
         query: &RangeQuery,
     ) -> Result<Result<BTreeSet<Row>, RangeObstacle>, Damaged> {
         let mut budget = SlotBudget {
@@ -251,12 +251,12 @@ impl Replica {
             {
                 continue;
             }
-            let Some(voted) = rows_with_slots(turn, &range, &mut budget)? else {
+            let Some(voted) = rows_with_slots(step, &range, &mut budget)? else {
                 return Ok(Err(RangeObstacle::Restarted));
             };
             for row in voted {
-                let record = self.record(turn, &row)?;
-                if self.status_of(turn, &row, record.as_ref())? == RowStatus::Unsettled {
+                let record = self.record(step, &row)?;
+                if self.status_of(step, &row, record.as_ref())? == RowStatus::Unsettled {
                     rows.insert(row);
                 }
             }
@@ -283,12 +283,12 @@ impl Replica {
 
 /// Returns all rows in a range that have an accepted value, and possibly some others. Returns `None` if the budget does not suffice.
 fn rows_with_slots(
-    turn: &Turn<'_>,
+    step: &Step<'_>,
     range: &KeyRange,
     budget: &mut SlotBudget,
 ) -> Result<Option<Vec<Row>>, Damaged> {
     let (mut rows, mut is_complete) = (Vec::new(), true);
-    turn.scan(
+    step.scan(
         Family::Slot,
         range.start(),
         range.end(),

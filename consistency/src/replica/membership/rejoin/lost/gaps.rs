@@ -11,13 +11,13 @@ use crate::key::{NodeId, RegionId, ShardId};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::session::Context;
 
 /// The recovering node's side.
 impl Replica {
     /// The time range in which this node may have lost writes. `None` if each of its shards has another replica in this region.
-    pub(crate) fn own_gap(&mut self, turn: &Turn<'_>) -> Option<Gap> {
+    pub(crate) fn own_gap(&mut self, step: &Step<'_>) -> Option<Gap> {
         let (me, votes) = (self.me.node, self.membership.vote_recovery_mut()?);
         if votes.gap.is_some() {
             return votes.gap;
@@ -46,7 +46,7 @@ impl Replica {
             from = closed.max()?;
         }
         from = self.assumed_after().map_or(from, |it| it.min(from));
-        let to = self.clock.tick(turn.now);
+        let to = self.clock.tick(step.now);
         if self.rules.broken(Mutant::LossUntold) {
             from = to;
         }
@@ -56,8 +56,8 @@ impl Replica {
     }
 
     /// Proposes to add the gap to the configuration. Returns `true` once the configuration has it, or if no gap is needed.
-    pub(super) fn propose_gap(&mut self, turn: &mut Turn<'_>) -> bool {
-        let (me, gap) = (self.me.node, self.own_gap(turn));
+    pub(super) fn propose_gap(&mut self, step: &mut Step<'_>) -> bool {
+        let (me, gap) = (self.me.node, self.own_gap(step));
         let Some((known, gap)) = self.configuration().zip(gap) else {
             return true;
         };
@@ -70,7 +70,7 @@ impl Replica {
             if let Some(votes) = self.membership.vote_recovery_mut() {
                 votes.gap = Some(gap);
             }
-            self.propose_change(turn, Change::Gap(me, gap));
+            self.propose_change(step, Change::Gap(me, gap));
         }
         is_recorded
     }

@@ -11,7 +11,7 @@ use crate::message::{Prefix, Remains};
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::membership::rejoin::start::VerifiedPrefix;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::{Replica, Standing};
 use crate::version::Origin;
 
@@ -20,20 +20,20 @@ impl Replica {
     /// positions that the voter listed.
     pub(crate) fn adopt_remains(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         shard: ShardId,
         remains: Remains,
     ) -> bool {
         if let Some(roster) = &remains.roster {
-            self.learn_roster(turn, roster);
+            self.learn_roster(step, roster);
         }
         let set = remains.roster.as_ref().map(|it| it.set());
         let keeps_roster = self.keeps_roster(shard);
         for run in remains.tails.into_iter().filter(|_| keeps_roster) {
-            self.take_run(turn, shard, run, 0);
+            self.take_run(step, shard, run, 0);
         }
         if let Some((set, acceptor)) = set.zip(remains.acceptor) {
-            self.join_acceptor(turn, set, &acceptor);
+            self.join_acceptor(step, set, &acceptor);
         }
         self.membership.seen_by_peers = self.membership.seen_by_peers.max(remains.seen);
         let votes = self.membership.vote_recovery_mut();
@@ -46,13 +46,13 @@ impl Replica {
     }
 
     /// Readmits this node after a complete recovery.
-    pub(super) fn vote_again(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn vote_again(&mut self, step: &mut Step<'_>) {
         debug_assert!(self.is_lost(), "only a lost node is readmitted");
         debug_assert!(
             !self.is_recovering_votes() || self.shards_hidden() == 0,
             "a node is not readmitted with a hidden shard"
         );
-        let gap = self.own_gap(turn);
+        let gap = self.own_gap(step);
         let shards = self
             .membership
             .vote_recovery_mut()
@@ -60,11 +60,11 @@ impl Replica {
             .flat_map(|it| &it.shards);
         let told = shards.flat_map(|(shard, told)| told.logs.iter().map(|it| (*shard, *it)));
         let told: Vec<(ShardId, Origin)> = told.collect();
-        self.record_unrecoverable(turn);
-        self.find_own_logs(turn, told.iter().map(|it| it.1).collect());
+        self.record_unrecoverable(step);
+        self.find_own_logs(step, told.iter().map(|it| it.1).collect());
         // This node must finish committing the recovered entries that are not known to be committed.
-        if let Err(damage) = self.restore_uncommitted(turn.reader) {
-            self.handle_damage(turn, damage);
+        if let Err(damage) = self.restore_uncommitted(step.reader) {
+            self.handle_damage(step, damage);
             return;
         }
         let Some(RecoveryPhase::Votes(votes)) = self.membership.loss.take().map(|it| it.part)
@@ -73,40 +73,40 @@ impl Replica {
         };
         if !self.rules.broken(Mutant::ReadmittedInOldEpoch) {
             for (shard, told) in &votes.shards {
-                self.adopt_epoch(turn, *shard, told.epoch);
+                self.adopt_epoch(step, *shard, told.epoch);
             }
         }
         for shard in votes.shards.keys() {
-            self.reject_lost_request_ids(turn, *shard, votes.lost_before);
+            self.reject_lost_request_ids(step, *shard, votes.lost_before);
             // The node may have copied the rows before it knew of the loss, or before a restart.
-            self.plan_history_recovery(turn, *shard);
+            self.plan_history_recovery(step, *shard);
         }
         self.continue_store_sequence(&votes);
         self.membership.previous_start_confirmed = true;
         self.eventual.recent_mut().confirm_watermark();
-        self.renew_origin(turn);
+        self.renew_origin(step);
         self.membership.standing = Standing::Voting;
-        self.store_all_seen(turn);
-        self.store_readmitted(turn);
-        self.forget_last_writes(turn);
-        self.membership.unrecoverable.end_loss(turn);
-        turn.store(Family::Meta, layout::SURE.into(), &VerifiedPrefix::ALL);
-        self.membership.partial.end_after_recovery(turn);
-        turn.note(Note::Readmitted);
-        self.fence_own_logs(turn);
+        self.store_all_seen(step);
+        self.store_readmitted(step);
+        self.forget_last_writes(step);
+        self.membership.unrecoverable.end_loss(step);
+        step.store(Family::Meta, layout::SURE.into(), &VerifiedPrefix::ALL);
+        self.membership.partial.end_after_recovery(step);
+        step.note(Note::Readmitted);
+        self.fence_own_logs(step);
         if let Some(gap) = gap.filter(|_| self.configuration().is_none()) {
-            self.end_lost_logs(turn, &told, gap);
+            self.end_lost_logs(step, &told, gap);
         }
-        self.announce_lost_logs(turn, told);
-        self.commit_pending_entries(turn);
+        self.announce_lost_logs(step, told);
+        self.commit_pending_entries(step);
         self.membership.reset_sealer();
-        self.acknowledge_region(turn);
-        self.send_heartbeats_now(turn);
+        self.acknowledge_region(step);
+        self.send_heartbeats_now(step);
         self.membership.deciding.hurry();
         // Compare all rows with the peers now. Before the loss, repair or a copy may have given one peer a row whose log entry only the lost
         // store had. No log would bring that row to the other peers.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
-            self.begin_sweep_after_loss(turn.now.monotonic);
+            self.begin_sweep_after_loss(step.now.monotonic);
         }
     }
 
@@ -122,7 +122,7 @@ impl Replica {
 
     /// Makes the next heartbeats list each of the lost store's logs, even an empty one. Peers keep waiting for the log positions that the
     /// lost store reported, until this store reports lower positions.
-    fn announce_lost_logs(&mut self, turn: &mut Turn<'_>, told: Vec<(ShardId, Origin)>) {
+    fn announce_lost_logs(&mut self, step: &mut Step<'_>, told: Vec<(ShardId, Origin)>) {
         for (shard, origin) in told {
             if let Some(held) = self
                 .shards
@@ -130,7 +130,7 @@ impl Replica {
                 .filter(|it| it.placement.committers(origin.node).is_some())
             {
                 held.logs.entry(origin).or_default();
-                turn.move_log(shard, origin);
+                step.move_log(shard, origin);
                 self.note_assigned(shard);
             }
         }

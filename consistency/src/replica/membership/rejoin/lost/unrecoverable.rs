@@ -17,7 +17,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::Shard;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::request::Level;
 use crate::unstable::{Capability, KEYSPACE_LOST, Reason, Refusal, Request};
@@ -49,9 +49,9 @@ impl UnrecoverableShards {
     }
 
     /// Clears the partial-loss marker after recovery. A later loss affects all shards, unless the marker is set again.
-    pub(super) fn end_loss(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn end_loss(&mut self, step: &mut Step<'_>) {
         if std::mem::take(&mut self.is_loss_partial) {
-            turn.delete(Family::Meta, layout::PARTIAL_LOSS.into());
+            step.delete(Family::Meta, layout::PARTIAL_LOSS.into());
         }
     }
 }
@@ -152,7 +152,7 @@ impl Replica {
     }
 
     /// Records the unrecoverable shards. Must be stored in the same batch as the node's return to voting.
-    pub(super) fn record_unrecoverable(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn record_unrecoverable(&mut self, step: &mut Step<'_>) {
         let mut surviving = BTreeMap::new();
         for shard in self.unrecoverable_shards() {
             let found = *surviving
@@ -160,17 +160,17 @@ impl Replica {
                 .or_insert_with(|| self.has_surviving_data(shard.keyspace));
             let recorded = &mut self.membership.unrecoverable.shards;
             let has_data = u64::from(*recorded.entry(shard).or_insert(found));
-            turn.store(Family::Meta, layout::unrecoverable(shard), &has_data);
+            step.store(Family::Meta, layout::unrecoverable(shard), &has_data);
         }
     }
 
     /// Deletes the `unrecoverable` markers of shards that this node no longer holds.
-    pub(super) fn forget_released_unrecoverable(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn forget_released_unrecoverable(&mut self, step: &mut Step<'_>) {
         let shards = &self.shards;
         self.membership.unrecoverable.shards.retain(|shard, _| {
             let is_held = shards.contains_key(shard);
             if !is_held {
-                turn.delete(Family::Meta, layout::unrecoverable(*shard));
+                step.delete(Family::Meta, layout::unrecoverable(*shard));
             }
             is_held
         });

@@ -19,7 +19,7 @@ use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 
 impl Replica {
     /// Whether a region is unreachable and every shard has a quorum without it. The evicted nodes need those quorums to replace their
@@ -60,8 +60,8 @@ impl Replica {
     }
 
     /// Handles an operator's request to evict a region.
-    pub(crate) fn on_evict(&mut self, turn: &mut Turn<'_>, region: RegionId) {
-        if !self.may_evict(turn.now.monotonic, region) {
+    pub(crate) fn on_evict(&mut self, step: &mut Step<'_>, region: RegionId) {
+        if !self.may_evict(step.now.monotonic, region) {
             return;
         }
         let nodes = self.peers.values().filter(|peer| peer.region == region);
@@ -80,12 +80,12 @@ impl Replica {
                 .chain(earlier.map(|it| it.known))
                 .min()
                 .unwrap_or_default(),
-            at: self.clock.tick(turn.now),
+            at: self.clock.tick(step.now),
         };
         if self.configuration().is_none() {
-            return self.evict_in_format_1(turn, eviction);
+            return self.evict_in_format_1(step, eviction);
         }
-        self.propose_change(turn, Change::Evict(eviction));
+        self.propose_change(step, Change::Evict(eviction));
     }
 
     /// Whether this node holds every shard that a region writes.
@@ -118,34 +118,34 @@ impl Replica {
     }
 
     /// Applies the evictions of a chosen version.
-    pub(crate) fn follow_evictions(&mut self, turn: &mut Turn<'_>, decided: &Evictions) {
+    pub(crate) fn follow_evictions(&mut self, step: &mut Step<'_>, decided: &Evictions) {
         for (node, at) in &decided.renewed {
-            self.raise_renewed(turn, *node, *at);
+            self.raise_renewed(step, *node, *at);
         }
         for eviction in decided.regions.values() {
             match self.membership.evicted.known.has(eviction) {
-                true => self.raise_known(turn, *eviction),
-                false => self.learn_eviction(turn, *eviction),
+                true => self.raise_known(step, *eviction),
+                false => self.learn_eviction(step, *eviction),
             }
         }
-        self.yield_to_decided(turn, decided);
+        self.yield_to_decided(step, decided);
     }
 
     /// Stores an eviction, replacing any previous eviction of the region.
-    pub(crate) fn keep_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+    pub(crate) fn keep_eviction(&mut self, step: &mut Step<'_>, eviction: Eviction) {
         let region = eviction.region;
         self.membership
             .evicted
             .known
             .regions
             .insert(region, eviction);
-        turn.store(Family::Meta, layout::evicted(region), &eviction);
+        step.store(Family::Meta, layout::evicted(region), &eviction);
     }
 
-    pub(crate) fn learn_eviction(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+    pub(crate) fn learn_eviction(&mut self, step: &mut Step<'_>, eviction: Eviction) {
         let region = eviction.region;
-        self.keep_eviction(turn, eviction);
-        turn.note(Note::RegionEvicted);
+        self.keep_eviction(step, eviction);
+        step.note(Note::RegionEvicted);
         // Mark the region's nodes as lost, except those that have replaced their store since the eviction. The eviction may be old, and
         // such a node may have votes that this node needs.
         let (known, all) = (

@@ -15,7 +15,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::LogStates;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::replica::stored::{read_meta, read_named};
 use crate::unstable::Capability;
 
@@ -81,19 +81,19 @@ impl Replica {
     /// Discards the record if a peer has seen a higher store sequence before this startup. The old store was then an outdated copy.
     pub(in crate::replica::membership) fn check_last_writes(
         &mut self,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
         seen: u64,
     ) {
         let last = self.membership.evicted.last_writes.as_ref();
         if last.is_some_and(|it| it.sequence < seen) {
-            self.forget_last_writes(turn);
+            self.forget_last_writes(step);
         }
     }
 
     /// Discards the record, which says nothing about a later loss.
-    pub(in crate::replica::membership) fn forget_last_writes(&mut self, turn: &mut Turn<'_>) {
+    pub(in crate::replica::membership) fn forget_last_writes(&mut self, step: &mut Step<'_>) {
         if self.membership.evicted.last_writes.take().is_some() {
-            turn.delete(Family::Meta, layout::LAST_WRITES.into());
+            step.delete(Family::Meta, layout::LAST_WRITES.into());
         }
     }
 }

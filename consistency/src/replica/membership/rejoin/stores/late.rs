@@ -16,7 +16,7 @@ use crate::port::Family;
 use crate::record::Record;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::value::State;
 use crate::version::{Dot, Tag};
 
@@ -42,17 +42,17 @@ impl Replica {
     }
 
     /// Records that the late writes from the outdated store have been merged.
-    pub(crate) fn on_late_merged(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn on_late_merged(&mut self, step: &mut Step<'_>) {
         if self.awaits_late_writes() {
             self.membership.evicted.late = LateWrites::Merged;
-            turn.store(Family::Meta, layout::LATE.into(), &MERGED);
+            step.store(Family::Meta, layout::LATE.into(), &MERGED);
         }
     }
 
     /// Raises an eviction's `known` time, up to which other regions have all of the evicted region's writes. This happens once all nodes of
     /// the region have new stores and have merged their late writes, because the other regions then have everything that the region ever
     /// wrote. An old disk image that is restored later has nothing to add: any row that is missing elsewhere was deleted.
-    pub(crate) fn end_lateness(&mut self, turn: &mut Turn<'_>, from: NodeId) {
+    pub(crate) fn end_lateness(&mut self, step: &mut Step<'_>, from: NodeId) {
         let Some(eviction) = self.eviction_of(from).filter(|it| it.known < it.at) else {
             return;
         };
@@ -72,16 +72,16 @@ impl Replica {
         let known = nodes().map(|(_, peer)| peer.known.hlc).min();
         let broken = self.rules.broken(Mutant::MergedStaysLate);
         if let Some(known) = known.filter(|_| nodes().all(whole) && !broken) {
-            self.raise_known(turn, Eviction { known, ..eviction });
+            self.raise_known(step, Eviction { known, ..eviction });
         }
     }
 
     /// Raises the time up to which other regions have an evicted region's writes.
-    pub(crate) fn raise_known(&mut self, turn: &mut Turn<'_>, eviction: Eviction) {
+    pub(crate) fn raise_known(&mut self, step: &mut Step<'_>, eviction: Eviction) {
         let held = self.membership.evicted.known.regions.get(&eviction.region);
         let more = held.is_some_and(|it| it.at == eviction.at && it.known < eviction.known);
         if more && eviction.known > eviction.at {
-            self.keep_eviction(turn, eviction);
+            self.keep_eviction(step, eviction);
         }
     }
 

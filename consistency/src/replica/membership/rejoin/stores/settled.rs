@@ -29,7 +29,7 @@ use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::replica::step::Turn;
+use crate::replica::step::Step;
 use crate::unstable::Capability;
 
 /// The nodes that all replicas have reported as settled.
@@ -123,7 +123,7 @@ impl Replica {
     }
 
     /// Stores the nodes that have become settled everywhere.
-    pub(crate) fn remember_settled(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn remember_settled(&mut self, step: &mut Step<'_>) {
         if !self.allows(Capability::WritersOnlyConsumers)
             || !self.votes()
             || self.rules.broken(Mutant::SettledForgotten)
@@ -139,14 +139,14 @@ impl Replica {
             stage: self.moves().since,
             stores: nodes.into_iter().map(|it| (it, self.renewed(it))).collect(),
         };
-        turn.store(Family::Meta, layout::SETTLED.into(), &settled);
+        step.store(Family::Meta, layout::SETTLED.into(), &settled);
         self.membership.evicted.settled = settled;
-        self.wake_all_sessions(turn);
+        self.wake_all_sessions(step);
     }
 
     /// Forgets that a node was settled, because it has another store. If its old store returns later, the entries of the store in between
     /// are not settled.
-    pub(super) fn forget_settled(&mut self, turn: &mut Turn<'_>, node: NodeId) {
+    pub(super) fn forget_settled(&mut self, step: &mut Step<'_>, node: NodeId) {
         if let Some(eviction) = self.eviction_of(node)
             && self.is_remembered_settled(node)
         {
@@ -157,7 +157,7 @@ impl Replica {
         }
         let settled = &mut self.membership.evicted.settled;
         if settled.stores.remove(&node).is_some() {
-            turn.store(Family::Meta, layout::SETTLED.into(), &*settled);
+            step.store(Family::Meta, layout::SETTLED.into(), &*settled);
         }
     }
 
