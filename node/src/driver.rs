@@ -144,7 +144,7 @@ use self::mailbox::{Mail, Mailbox, MailboxError};
 use self::pipeline::{GroupProgress, Pipeline, PipelineShared};
 use self::prefetch::{Meter, Prefetch};
 use self::reply::ReplySender;
-use self::turns::Turns;
+use self::turns::DriverLoop;
 use crate::limits::{
     DEADLINE_GRACE, DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX,
 };
@@ -304,7 +304,7 @@ fn start_with(mut parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Res
     };
     let prefetch = Prefetch::start(Arc::clone(&parts.store), Arc::clone(&mailbox), meter)?;
     let pipeline = Pipeline::start(&shared, parts.sequence, parts.replica.store_sequence())?;
-    let turns = Turns::new(
+    let driver_loop = DriverLoop::new(
         turns::ReplicaOrigin {
             replica: parts.replica,
             config: parts.config,
@@ -322,7 +322,7 @@ fn start_with(mut parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Res
         .spawn(move || {
             // Close the mailbox however the loop ends, even by a panic, so that no request waits forever.
             let _close = CloseAtEnd(mailbox);
-            turns.run();
+            driver_loop.run();
         })?;
     Ok(Driver {
         handle,

@@ -363,7 +363,7 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 // --- the driver
 
-/// The most events that the driver takes from its queue in one *turn*, an iteration of its loop.
+/// The most events that the driver takes from its queue in one iteration of its loop.
 pub const EVENTS_PER_TURN: usize = 256;
 
 /// Eventual reads that may wait for the replica to be reopened after a disk failure, which takes some milliseconds. Further reads are
@@ -589,7 +589,7 @@ pub const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 pub const REPAIR_BEGINS_WITHIN: Duration = Duration::from_secs(2);
 
 /// A driver that has published no status for this long counts as unresponsive: its thread hangs, or it has no replica. This is far
-/// above [`STATUS_INTERVAL`], so that a long turn does not trigger it.
+/// above [`STATUS_INTERVAL`], so that a long iteration of the driver's loop does not trigger it.
 pub const STATUS_SILENT_MAX: Duration = Duration::from_secs(3);
 
 /// A disk that has made nothing durable for this long counts as unresponsive, and the health check reports that the node accepts no

@@ -173,7 +173,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct CallerQueues {
     requests: BTreeMap<Caller, RequestQueue>,
-    /// Empty queues for reuse. The driver empties a queue in most turns, and the caller's next request would allocate another.
+    /// Empty queues for reuse. The driver empties a queue in most iterations, and the caller's next request would allocate another.
     spare: Vec<RequestQueue>,
     /// The callers that have waiting requests, in round-robin order.
     turns: VecDeque<Caller>,
@@ -249,7 +249,7 @@ impl Inner {
         queues.push(caller, id, request, reply_to);
     }
 
-    /// Takes the next request. `taken` is the number of requests that the driver has already taken in this turn.
+    /// Takes the next request. `taken` is the number of requests that the driver has already taken in this iteration.
     fn next_request(&mut self, taken: usize) -> Option<Mail> {
         let (first, second) = match taken % (FINISHING_PER_STARTING + 1) < FINISHING_PER_STARTING {
             true => (&mut self.finishing, &mut self.starting),

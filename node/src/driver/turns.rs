@@ -1,6 +1,6 @@
-//! The loop of the driver thread. Each *turn* takes events from the mailbox, steps the core, and either executes each effect immediately or
-//! adds it to the *open group*, which collects the writes and outputs of the next group commit. An event whose records are not in memory is
-//! stepped in a later turn (`prefetch.rs`).
+//! The loop of the driver thread. Each iteration takes events from the mailbox, steps the core, and either executes each effect immediately
+//! or adds it to the *open group*, which collects the writes and outputs of the next group commit. An event whose records are not in memory
+//! is stepped in a later iteration (`prefetch.rs`).
 //!
 //! The *core* is the replica's state machine, and a *step* passes one event to it. The driver *hands over* each group to the *pipeline*
 //! (`pipeline.rs`), which syncs the group's writes and then *releases* the group by sending its replies and messages.
@@ -48,8 +48,8 @@ use crate::store::overlay::{Overlay, Pending};
 /// The longest time without a step, regardless of the wake-up time that the core requested.
 const TICK_AT_LEAST: Duration = Duration::from_secs(1);
 
-/// The interval at which the driver checks whether the pipeline has drained, while reads in `Turns::deferred` wait for the replica to be
-/// reopened.
+/// The interval at which the driver checks whether the pipeline has drained, while reads in `DriverLoop::deferred` wait for the replica to
+/// be reopened.
 const DEFERRED_PATIENCE: Duration = Duration::from_millis(1);
 
 /// A key that never holds a record. Deleting it tests whether the store accepts writes.
@@ -64,7 +64,7 @@ pub(super) struct ReplicaOrigin {
 }
 
 /// The state of the driver thread.
-pub(super) struct Turns {
+pub(super) struct DriverLoop {
     /// `None` only after a failure, until the replica has been reopened.
     replica: Option<Replica>,
     config: Config,
@@ -78,12 +78,12 @@ pub(super) struct Turns {
     pending: Pending,
     /// The cache of records, and the events that wait for records.
     prefetch: Prefetch,
-    /// The replica's background tasks that have become due in this turn.
+    /// The replica's background tasks that have become due in this iteration.
     tasks: Vec<BackgroundTask>,
     /// Pending calls of `DriverHandle::flush`. Each has a ticket that marks its place in the arrival order, and waits until no earlier
     /// event is waiting for a prefetch.
     flushes: VecDeque<(Ticket, oneshot::Sender<()>)>,
-    /// The bytes of mailbox capacity to free at the end of this turn, for the peer messages that were handled in it.
+    /// The bytes of mailbox capacity to free at the end of this iteration, for the peer messages that were handled in it.
     freed_room: usize,
     /// The group that collects the effects of new steps.
     open: CommitGroup,
@@ -119,7 +119,7 @@ pub(super) struct Turns {
     stopping: bool,
 }
 
-impl Turns {
+impl DriverLoop {
     pub(super) fn new(
         origin: ReplicaOrigin,
         shared: PipelineShared,
@@ -127,8 +127,8 @@ impl Turns {
         prefetch: Prefetch,
         status: watch::Sender<Arc<Status>>,
         condition: watch::Sender<Condition>,
-    ) -> Turns {
-        Turns {
+    ) -> DriverLoop {
+        DriverLoop {
             replica: Some(origin.replica),
             config: origin.config,
             opened: origin.opened,
@@ -342,13 +342,13 @@ impl Turns {
             && self.prefetch.has_passed(*barrier)
             && let Some((_, done)) = self.flushes.pop_front()
         {
-            // The status is published at the end of this turn, before the group is handed over.
+            // The status is published at the end of this iteration, before the group is handed over.
             self.publish_at = Duration::ZERO;
             self.open.outputs.push(Output::Flushed(done));
         }
     }
 
-    /// Frees the mailbox capacity of the peer messages that this turn handled, and reports the turn's store reads for metrics.
+    /// Frees the mailbox capacity of the peer messages that this iteration handled, and reports its store reads for metrics.
     fn report(&mut self) {
         let room = std::mem::take(&mut self.freed_room);
         self.shared.mailbox.free_room(room);
@@ -684,7 +684,7 @@ fn brings_uncommitted_entries(event: &Event) -> bool {
     matches!(&envelope.message, Message::Append(it) if it.committed < it.run.first)
 }
 
-impl DiskProgress for Turns {
+impl DiskProgress for DriverLoop {
     fn is_idle(&self) -> bool {
         self.open.is_empty() && self.shared.progress.has_completed_before(&self.open)
     }
@@ -699,7 +699,7 @@ impl DiskProgress for Turns {
 }
 
 /// Disk failures and recovery.
-impl Turns {
+impl DriverLoop {
     /// Ends the replica's life after a disk failure: discards the replica and all effects that are not yet durable.
     fn on_failed(&mut self, failure: Failure) {
         if failure.life != self.open.life || self.failure.is_some() {
