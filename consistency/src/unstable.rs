@@ -6,7 +6,7 @@
 //! | `request.rs`, `refusal.rs` | Client requests, replies and errors |
 //! | `message.rs`, `delegation.rs`, `history.rs` | Messages between nodes |
 //! | `event.rs`, `effect.rs`, `task.rs` | The inputs and outputs of a step |
-//! | `durability.rs`, `claim.rs` | When messages and replies may leave the node |
+//! | `durability.rs`, `dependency.rs` | When messages and replies may leave the node |
 //! | `keyspaces.rs` | The keyspaces that a message refers to, for data residency |
 //! | `request_ids.rs` | Compressing the tables of request IDs in Paxos messages |
 //! | `capability.rs` | The differences between stored formats |
@@ -23,9 +23,9 @@
 pub mod availability;
 mod capability;
 mod change_level;
-mod claim;
 pub mod clear;
 mod delegation;
+mod dependency;
 mod durability;
 mod effect;
 mod event;

@@ -14,12 +14,12 @@
 //!
 //! - A reply leaves early if the core marks it as not needing to wait, and its step read no pending write.
 //! - A message or a reply leaves early if its step wrote nothing and read no pending write, and the state that it reports is durable.
-//!   `claim.rs` defines that state for each message.
+//!   `dependency.rs` defines that state for each message.
 //! - A Paxos message of a strong operation names the newest write that it depends on. It leaves early, whatever its step wrote, if the
 //!   sequence file has reached that write.
 //! - A relayed message leaves immediately, because it depends only on the store of its original sender.
 
-use super::claim::{Claim, claim};
+use super::dependency::{Dependency, dependency_of};
 use super::{Effect, Envelope, Message};
 use crate::mutants::{Mutant, Rules};
 
@@ -69,16 +69,18 @@ impl EarlyRelease {
         matches!(envelope.message, Message::Relayed(_))
             || (envelope.message.states_its_dependency()
                 && envelope.may_leave_early(disk.synced_sequence()))
-            || (self.is_read_only() && self.is_claim_durable(envelope, disk))
+            || (self.is_read_only() && self.is_dependency_durable(envelope, disk))
     }
 
-    fn is_claim_durable(self, envelope: &Envelope, disk: &impl DiskProgress) -> bool {
+    fn is_dependency_durable(self, envelope: &Envelope, disk: &impl DiskProgress) -> bool {
         let rules = self.rules;
-        match claim(&envelope.message) {
-            Claim::Nothing => true,
-            Claim::Clock => !disk.is_clock_pending() || rules.broken(Mutant::ClockClaimIgnored),
-            Claim::Stored => disk.is_idle() || rules.broken(Mutant::StoredClaimIgnored),
-            Claim::Vote => {
+        match dependency_of(&envelope.message) {
+            Dependency::Nothing => true,
+            Dependency::Clock => {
+                !disk.is_clock_pending() || rules.broken(Mutant::ClockClaimIgnored)
+            }
+            Dependency::Stored => disk.is_idle() || rules.broken(Mutant::StoredClaimIgnored),
+            Dependency::Vote => {
                 let is_in_file = || disk.synced_sequence() >= envelope.store_sequence;
                 disk.is_idle() && (is_in_file() || rules.broken(Mutant::IdleVoteSkipsSequenceFile))
             }

@@ -22,7 +22,7 @@ use crate::unstable::{
 use crate::version::{Ballot, Origin, ShardEpoch};
 use bytes::Bytes;
 
-use super::{Claim, claim};
+use super::{Dependency, dependency_of};
 
 const SHARD: ShardId = ShardId {
     keyspace: KeyspaceId(0),
@@ -358,12 +358,15 @@ fn messages_that_report_stored_state_wait_for_the_store() {
     let mut telling = 0;
     for message in std::iter::successors(Some(heartbeat()), next) {
         let name = message.name();
-        let claim = claim(&message);
+        let dependency = dependency_of(&message);
         if message.is_vote() {
-            assert_eq!(claim, Claim::Vote, "{name}");
+            assert_eq!(dependency, Dependency::Vote, "{name}");
         }
         if message.tells_of_the_store() {
-            assert!(matches!(claim, Claim::Stored | Claim::Vote), "{name}");
+            assert!(
+                matches!(dependency, Dependency::Stored | Dependency::Vote),
+                "{name}"
+            );
             telling += 1;
         }
     }

@@ -1,11 +1,11 @@
 //! Classifies each peer message by the state that must be durable before the message leaves.
 //!
 //! The replica in memory is ahead of the disk by the *pending* writes, which are not synced yet. A message built from memory can
-//! therefore *claim* state that a crash would lose, even if the *step* (the handling of one event) that produced it wrote nothing and
+//! therefore report state that a crash would lose, even if the *step* (the handling of one event) that produced it wrote nothing and
 //! read no pending write.
 //!
 //! The *store sequence* is a counter that increases as the node writes. The *sequence file* holds a copy of it outside the store, which
-//! reveals a store that has lost its newest writes. `durability.rs` applies the classification, and `claim/kinds.rs` tests it.
+//! reveals a store that has lost its newest writes. `durability.rs` applies the classification, and `dependency/kinds.rs` tests it.
 
 use crate::message::Transfer;
 use crate::request::Level;
@@ -14,7 +14,7 @@ use crate::unstable::{Answer, History, Message, Refusal, Reply};
 /// The state that must be durable before a message leaves, provided that its step wrote nothing and read no
 /// pending write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Claim {
+pub(super) enum Dependency {
     /// Nothing. The message is a request, or reports only durable records. If a crash makes the node forget a
     /// request, the answer is merely wasted.
     Nothing,
@@ -28,7 +28,7 @@ pub(super) enum Claim {
 }
 
 /// Classifies a message. The match has no wildcard arm, so every new kind of message needs a decision.
-pub(super) fn claim(message: &Message) -> Claim {
+pub(super) fn dependency_of(message: &Message) -> Dependency {
     match message {
         Message::Pull { .. }
         | Message::ExchangeRequest { .. }
@@ -37,12 +37,12 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
         // A `Nack` reports only a promised ballot that its step read from the store, so that ballot is already durable.
-        | Message::Nack { .. } => Claim::Nothing,
+        | Message::Nack { .. } => Dependency::Nothing,
         // These messages wait for all earlier writes, unless `durability.rs` releases them sooner. It does so once the write that their
         // envelope names as their dependency is durable.
-        Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Claim::Stored,
+        Message::Read { .. } | Message::Prepare { .. } | Message::Accept { .. } => Dependency::Stored,
         // This node only passes a relayed message on, so the message depends only on the store of its original sender.
-        Message::Relayed(_) => Claim::Nothing,
+        Message::Relayed(_) => Dependency::Nothing,
         Message::Append(_)
         | Message::Committed { .. }
         | Message::Acknowledge { .. }
@@ -57,17 +57,17 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Combined { .. }
         // The receiver of a startup message concludes that this node's store is not empty, so the store must be durable first.
         | Message::StartAsk
-        | Message::StartAnswer { .. } => Claim::Stored,
-        Message::Roster(decree) if !decree.is_vote() => Claim::Stored,
+        | Message::StartAnswer { .. } => Dependency::Stored,
+        Message::Roster(decree) if !decree.is_vote() => Dependency::Stored,
         // A node that is recovering lost data sends a new ballot and a new shard epoch in these requests. Both are clock values, which the
         // node must not reuse after a crash.
-        Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Claim::Clock,
-        Message::History(History::Request(..)) => Claim::Nothing,
-        Message::Seal(word) if !word.is_vote() => Claim::Stored,
-        Message::Chain(word) if !word.is_vote() => Claim::Stored,
+        Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Dependency::Clock,
+        Message::History(History::Request(..)) => Dependency::Nothing,
+        Message::Seal(word) if !word.is_vote() => Dependency::Stored,
+        Message::Chain(word) if !word.is_vote() => Dependency::Stored,
         Message::Forwarded { result, .. } => outcome(result),
         // The number of this batch of strong operations is a clock value, which the node must not reuse after a crash.
-        Message::Combine { errand, .. } if errand.eventual.is_none() => Claim::Clock,
+        Message::Combine { errand, .. } if errand.eventual.is_none() => Dependency::Clock,
         Message::Heartbeat(_)
         | Message::Progress(_)
         | Message::Roster(_)
@@ -83,20 +83,20 @@ pub(super) fn claim(message: &Message) -> Claim {
         | Message::Handover(_)
         | Message::Transfer(Transfer::Page(_))
         | Message::History(History::Page(..))
-        | Message::Collected(..) => Claim::Vote,
+        | Message::Collected(..) => Dependency::Vote,
     }
 }
 
 /// Classifies the reply to a forwarded request. The reply to an eventual or session read depends only on the rows that its step read,
 /// like a reply to a local client.
-fn outcome(result: &Result<Reply, Refusal>) -> Claim {
+fn outcome(result: &Result<Reply, Refusal>) -> Dependency {
     match result {
         Ok(Reply {
             answer: Answer::Read { .. } | Answer::Page { .. } | Answer::IndexPage(_),
             level: Level::Eventual | Level::Session,
             ..
-        }) => Claim::Nothing,
-        _ => Claim::Stored,
+        }) => Dependency::Nothing,
+        _ => Dependency::Stored,
     }
 }
 
@@ -125,19 +125,19 @@ mod tests {
             vote: vote.clone(),
             have: ballot,
         };
-        assert_eq!(claim(&read), Claim::Stored);
+        assert_eq!(dependency_of(&read), Dependency::Stored);
         let prepare = Message::Prepare {
             vote: vote.clone(),
             ballot,
         };
-        assert_eq!(claim(&prepare), Claim::Stored);
+        assert_eq!(dependency_of(&prepare), Dependency::Stored);
         let accepted = Message::Accepted {
             vote,
             ballot,
             along: false,
         };
         assert!(accepted.is_vote());
-        assert_eq!(claim(&accepted), Claim::Vote);
+        assert_eq!(dependency_of(&accepted), Dependency::Vote);
     }
 
     #[test]
@@ -150,7 +150,7 @@ mod tests {
                 hlc: Hlc::ZERO,
                 receipt: Receipt::default(),
             };
-            claim(&Message::Forwarded {
+            dependency_of(&Message::Forwarded {
                 id: 1,
                 result: Ok(reply),
             })
@@ -161,9 +161,9 @@ mod tests {
             etag: etag.clone(),
             expires_at: Hlc::ZERO,
         };
-        assert_eq!(forwarded(read.clone(), Level::Session), Claim::Nothing);
-        assert_eq!(forwarded(read, Level::Strong), Claim::Stored);
+        assert_eq!(forwarded(read.clone(), Level::Session), Dependency::Nothing);
+        assert_eq!(forwarded(read, Level::Strong), Dependency::Stored);
         let written = Answer::Written { etag, total: 0 };
-        assert_eq!(forwarded(written, Level::Eventual), Claim::Stored);
+        assert_eq!(forwarded(written, Level::Eventual), Dependency::Stored);
     }
 }
