@@ -9,7 +9,7 @@
 //! * A *job* is a request in progress on this node.
 //! * A *batch* is up to 32 operations on one row, with a number that stays the same in all attempts.
 //! * A *round* is one exchange of requests and responses. Responses repeat its number, so late ones can be ignored.
-//! * A *kept* ballot is the code's name for a reserved ballot, which lets a coordinator skip the prepare phase of its next write.
+//! * A *reserved ballot* lets a coordinator skip the prepare phase of its next write.
 //! * The *owner* of a contended row is the coordinator to which other coordinators forward their batches. Ownership is
 //!   only a hint, and grants no exclusive right.
 //! * The *shard epoch* changes when a replica recovers lost votes. Every vote carries it.
@@ -66,7 +66,7 @@
 //! 3. `acceptor.rs`: message dispatch, stored votes and shard epochs.
 //! 4. `answer.rs`: the log entry, receipt and reply for a chosen value.
 //! 5. `read.rs`: strong reads.
-//! 6. `kept.rs`: reserved ballots.
+//! 6. `reserved_ballots.rs`: reserved ballots.
 //! 7. `delegation.rs`: routes and messages for delegation.
 //! 8. `combining.rs`: forwarding batches to the owner of a contended row.
 //! 9. `late_batches.rs`: forwarded batches that arrive after a tombstone collection.
@@ -89,7 +89,6 @@ mod deferred;
 pub(super) mod delegation;
 pub(super) mod dependencies;
 mod intents;
-pub(super) mod kept;
 mod late_batches;
 mod links;
 #[cfg(feature = "mutants")]
@@ -102,6 +101,7 @@ pub(super) mod read;
 pub(super) mod recovery;
 mod regional;
 mod regional_conflicts;
+pub(super) mod reserved_ballots;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -123,7 +123,7 @@ pub(super) struct StrongState {
     /// The recent delays of the delegations to each region.
     queueing: BTreeMap<RegionId, reach::Queueing>,
     /// The ballots that are reserved for the next batch of a row.
-    kept: kept::KeptBallots,
+    reserved_ballots: reserved_ballots::ReservedBallots,
     /// The row of each active proposal round.
     proposals: BTreeMap<u64, Row>,
     reads: BTreeMap<u64, read::StrongRead>,

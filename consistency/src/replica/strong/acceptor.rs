@@ -11,7 +11,7 @@
 //!
 //! The *shard epoch* is a number that changes when a replica recovers lost votes. An acceptor rejects a request from an older shard epoch,
 //! and returns its own epoch. A node that learns of a newer epoch stores it, drops the ballots that it had reserved for its next writes to
-//! the shard (`kept.rs`), and restarts the shard's strong operations.
+//! the shard (`reserved_ballots.rs`), and restarts the shard's strong operations.
 //!
 //! The *eventual view* is the rows that result from the log entries that this node has applied. It can contain eventual writes that a
 //! slot's accepted value lacks. A *round* is one exchange of requests and responses.
@@ -190,7 +190,7 @@ impl Replica {
         };
         held.epoch = epoch;
         step.store(Family::Meta, layout::epoch(shard), &epoch);
-        self.strong.kept.forget(shard);
+        self.strong.reserved_ballots.forget(shard);
         self.restart_proposals(step, shard);
         self.restart_reads(step, shard);
     }
@@ -198,7 +198,7 @@ impl Replica {
     /// Restarts all strong operations after the roles of replicas have changed. Discards all ballots that were reserved for later writes,
     /// and the hints about which node proposes for each contended row.
     pub(crate) fn restart_strong(&mut self, step: &mut Step<'_>) {
-        (self.strong.kept, self.strong.owners) = Default::default();
+        (self.strong.reserved_ballots, self.strong.owners) = Default::default();
         // Allow each batch to be delegated to every region again (`delegation.rs`). A region may have dropped a batch only because the
         // batch came from the previous rebalancing stage.
         let coordinators = self.strong.coordinators.values_mut();

@@ -38,9 +38,9 @@ use crate::replica::admission::ttl_of;
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Step;
 use crate::replica::strong::StrongState;
-use crate::replica::strong::kept::ProposalStart;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
 use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
+use crate::replica::strong::reserved_ballots::ProposalStart;
 use crate::replica::{Replica, Timer};
 
 impl StrongState {
@@ -425,8 +425,8 @@ impl Replica {
         };
         let opening = ProposalStart {
             ballot,
-            // Ask the acceptors to promise the ballot directly after this one, for this node's next write (`kept.rs`). A higher ballot
-            // could block a proposer that has started in the meantime.
+            // Ask the acceptors to promise the ballot directly after this one, for this node's next write (`reserved_ballots.rs`). A higher
+            // ballot could block a proposer that has started in the meantime.
             next: ballot.following(),
             path: Path::Prepared,
         };
@@ -637,7 +637,7 @@ impl Replica {
             } || self.rules.has_mutant(),
             "a value is chosen only when a quorum has accepted it"
         );
-        self.keep_ballot(step.now.monotonic, row, &batch);
+        self.reserve_ballot(step.now.monotonic, row, &batch);
         self.conclude(step, row, &batch);
         self.next_batch(step, row);
     }

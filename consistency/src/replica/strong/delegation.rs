@@ -152,8 +152,8 @@ impl Replica {
         let message = Delegate {
             vote: self.vote(row, round),
             ballot,
-            // Reserve a ballot for this node's next write (`kept.rs`) only if the route has several replicas. Delegation through a single
-            // replica is already as fast as a write with a reserved ballot.
+            // Reserve a ballot for this node's next write (`reserved_ballots.rs`) only if the route has several replicas. Delegation
+            // through a single replica is already as fast as a write with a reserved ballot.
             next: (route.nodes.len() > 1).then(|| ballot.following()),
             promises: Promises::of(self.me.node, promise),
             ahead: Vec::new(),

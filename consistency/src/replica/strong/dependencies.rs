@@ -233,7 +233,7 @@ impl StrongState {
             coordinators: Default::default(),
             owners: Default::default(),
             late_batches: super::late_batches::LateBatches::open(clock_bound),
-            kept: Default::default(),
+            reserved_ballots: Default::default(),
             proposals: Default::default(),
             reads: Default::default(),
             ranges: Default::default(),

@@ -29,12 +29,12 @@ use crate::replica::{Replica, Timer};
 
 /// The reserved ballot of each row, in two generations. When the young generation is full, it replaces the old generation.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeptBallots {
+pub(crate) struct ReservedBallots {
     young: RowMap<(Kept, Duration)>,
     old: RowMap<(Kept, Duration)>,
 }
 
-impl KeptBallots {
+impl ReservedBallots {
     fn keep(&mut self, row: &Row, kept: Kept, now: Duration, most: usize) {
         if self.young.is_full(most / 2) {
             self.old = std::mem::take(&mut self.young);
@@ -65,7 +65,7 @@ impl StrongState {
     /// Drops all reserved ballots, because a peer has restarted. After a restart, an acceptor treats a ballot above all its earlier
     /// promises as promised (`dependencies.rs`), so the peer would reject the reserved ballots. Preparing a new ballot at once is faster.
     pub(crate) fn forget_reserved_ballots(&mut self) {
-        self.kept = KeptBallots::default();
+        self.reserved_ballots = ReservedBallots::default();
     }
 }
 
@@ -78,8 +78,8 @@ pub(crate) struct ProposalStart {
 }
 
 impl Replica {
-    /// Keeps the next ballot after a local batch was chosen, if a quorum has promised that ballot.
-    pub(crate) fn keep_ballot(&mut self, now: Duration, row: &Row, batch: &OpenBatch) {
+    /// Reserves the next ballot after a local batch was chosen, if a quorum has promised that ballot.
+    pub(crate) fn reserve_ballot(&mut self, now: Duration, row: &Row, batch: &OpenBatch) {
         let BatchPhase::Accept(proposal) = &batch.phase else {
             return;
         };
@@ -88,7 +88,7 @@ impl Replica {
         let kept = along.zip(voters);
         if let Some(kept) = kept.and_then(|(next, voters)| next.keep(proposal.ballot, voters)) {
             self.strong
-                .kept
+                .reserved_ballots
                 .keep(row, kept, now, self.batches.caps.reserved_ballots);
         }
     }
@@ -97,7 +97,7 @@ impl Replica {
     /// Returns whether it did.
     pub(crate) fn begin_with_reserved_ballot(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
         let accepted = layout::slot(row, layout::ACCEPTED);
-        if self.strong.kept.has(row) && step.wrote(Family::Slot, &accepted) {
+        if self.strong.reserved_ballots.has(row) && step.wrote(Family::Slot, &accepted) {
             // Wait for the next step, because a step can write only one accepted value per row. Every vote that counts is then written, and
             // the simulator, which observes the writes, sees all of them.
             if let Some(batch) = self.open_batch_mut(row) {
@@ -110,7 +110,7 @@ impl Replica {
             return false;
         };
         debug_assert!(
-            !self.strong.kept.has(row) || self.rules.has_mutant(),
+            !self.strong.reserved_ballots.has(row) || self.rules.has_mutant(),
             "a reserved ballot is removed before it is used"
         );
         step.note(Note::BallotKept);
@@ -126,10 +126,10 @@ impl Replica {
     /// Removes the reserved ballot of a row, and returns it with the base value for the next batch.
     fn take_reserved_ballot(&mut self, step: &Step<'_>, row: &Row) -> Option<(Ballot, Base)> {
         let now = step.now.monotonic;
-        let kept = self.strong.kept.take(row, now)?;
+        let kept = self.strong.reserved_ballots.take(row, now)?;
         if self.rules.broken(Mutant::KeptTwice) {
             self.strong
-                .kept
+                .reserved_ballots
                 .keep(row, kept, now, self.batches.caps.reserved_ballots);
         }
         // Do not use the reserved ballot for a batch that contains a read. A read must see the eventual writes of a quorum, which only the
@@ -167,7 +167,7 @@ mod tests {
             after: Ballot::ZERO,
         };
         for (bytes, first_kept) in [(16, 0), (8 * TABLE_KEY_BYTES, 56)] {
-            let mut ballots = KeptBallots::default();
+            let mut ballots = ReservedBallots::default();
             for number in 0..64 {
                 ballots.keep(&Row::numbered(number, bytes), kept, Duration::ZERO, 64);
             }
