@@ -20,6 +20,7 @@ mod large;
 mod links;
 mod memory;
 mod pipes;
+mod preferences;
 mod regional;
 mod restores;
 mod table_restores;
@@ -27,7 +28,6 @@ mod traces;
 mod transactions;
 mod unique;
 mod unique_retries;
-mod wishes;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -9,7 +9,7 @@
 //!
 //! 1. This file: start with `put` and `write`, then `get`.
 //! 2. `kv/defaults.rs`: requests that specify no consistency level.
-//! 3. `kv/wishes.rs`: reads with ranked consistency preferences.
+//! 3. `kv/preferences.rs`: reads with ranked consistency preferences.
 //! 4. `kv/scan.rs`: paginated scans and index queries.
 //! 5. `kv/bundle.rs`: several registers that are stored as one object.
 //! 6. `kv/overlap.rs`: the size of the intersection of two sets.
@@ -28,9 +28,9 @@ mod defaults;
 mod hot;
 mod overlap;
 pub(crate) mod parts;
+mod preferences;
 pub(super) mod projection;
 mod scan;
-mod wishes;
 
 use std::time::{Duration, Instant};
 
@@ -46,8 +46,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use self::hot::HotKeys;
 use self::parts::part_for;
+use self::preferences::ServedRead;
 pub(super) use self::scan::index::QueriedIndex;
-use self::wishes::ServedRead;
 use super::Edge;
 use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
@@ -385,7 +385,7 @@ impl Edge {
         room: &'a Semaphore,
     ) -> Result<SemaphorePermit<'a>, Failure> {
         let left = options.deadline.saturating_sub(self.driver.monotonic());
-        // A read with ranked consistency preferences may read a key at several levels concurrently (`kv/wishes.rs`), and each of those
+        // A read with ranked consistency preferences may read a key at several levels concurrently (`kv/preferences.rs`), and each of those
         // reads holds a value in memory.
         let racing = options.wishes.iter().filter(|wish| wish.races()).count();
         let values = (keys * racing.max(1)).min(BATCH_READS_MAX);

@@ -1,5 +1,4 @@
-//! Reads with ranked consistency preferences (*wishes*). The node serves the highest-ranked preference that it can
-//! meet.
+//! Reads with ranked consistency preferences. The node serves the highest-ranked preference that it can meet.
 //!
 //! The idea comes from the consistency-based SLAs of Pileus (Terry et al., SOSP 2013), but the node decides instead of the client. The
 //! node skips a preference that an outage or the round-trip times rule out. It starts strong and session reads concurrently, because they may
