@@ -33,7 +33,7 @@ use crate::identity::Identity;
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::{names_at_start, startup_names};
 use crate::metrics::Metrics;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::{Names, SettingsError, TopologySpec};
 use crate::store::directory::{make_durable, replace_file, sync_names};
 use crate::store::keyring::Keyring;
@@ -202,7 +202,7 @@ pub(crate) struct ConfigurationFollower {
     pub(crate) file: TopologySpec,
     pub(crate) me: NodeId,
     pub(crate) driver: DriverHandle,
-    pub(crate) edge: Arc<Edge>,
+    pub(crate) service: Arc<Service>,
     pub(crate) greeting: Arc<Greeting>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) keys: Option<Arc<Keyring>>,
@@ -216,7 +216,7 @@ impl ConfigurationFollower {
     pub(crate) async fn start(mut self, names: &Arc<Names>, runtime: &tokio::runtime::Handle) {
         self.report_drift(names);
         if let Some(kept) = names.configuration() {
-            self.edge.follow(Arc::clone(kept)).await;
+            self.service.follow(Arc::clone(kept)).await;
         }
         self.catch_up().await;
         drop(runtime.spawn(async move {
@@ -239,7 +239,7 @@ impl ConfigurationFollower {
         };
         if !newest.is_applied() {
             self.versions = (newest.version, newest.version);
-            return self.edge.follow(newest).await;
+            return self.service.follow(newest).await;
         }
         let is_news = newest.version > seen;
         self.versions.0 = newest.version;
@@ -265,7 +265,7 @@ impl ConfigurationFollower {
             match names {
                 Ok(names) => {
                     self.apply_topology(&names);
-                    self.edge.follow(newest).await;
+                    self.service.follow(newest).await;
                 }
                 Err(error) => {
                     tracing::error!(%error, "this node cannot apply the latest cluster configuration")
@@ -295,7 +295,7 @@ impl ConfigurationFollower {
     fn apply_topology(&self, names: &Arc<Names>) {
         self.report_drift(names);
         self.greeting.negotiate_format(names);
-        self.edge.publish_topology(names);
+        self.service.publish_topology(names);
         if !names.takes_part(self.me) {
             tracing::warn!(
                 "this node was removed from the cluster; to add it again, start it with an empty data directory"

@@ -1,4 +1,4 @@
-//! The gRPC transport: tonic services that pass each call to the [`Edge`], the state that all request handlers share.
+//! The gRPC transport: tonic services that pass each call to the node's `Service`, which this module exports as [`Edge`].
 //!
 //! A node serves gRPC on two ports. [`client_routes`] builds the services for clients and operators, and
 //! [`peer_routes`] builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
@@ -57,7 +57,9 @@ use crate::failure::{Failure, unreadable};
 use crate::greeting::Greeting;
 use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use crate::peers::inbound::PeerService;
-pub use crate::service::Edge;
+use crate::service::Service;
+
+pub use crate::service::Service as Edge;
 
 /// The format of backup pages.
 pub mod backup {
@@ -84,7 +86,7 @@ pub mod wire {
     pub use crate::wire::WireError;
 }
 
-impl Edge {
+impl Service {
     /// Converts an outcome to the response of a unary call.
     fn answer<T>(&self, outcome: Result<T, Failure>) -> Result<tonic::Response<T>, Status> {
         outcome
@@ -103,36 +105,37 @@ impl Edge {
 /// # Errors
 /// If the descriptors for server reflection are corrupted, which cannot happen in a build of this crate.
 pub fn client_routes<H: Health>(
-    edge: &Arc<Edge>,
+    service: &Arc<Service>,
     health: HealthServer<H>,
     reflection: bool,
 ) -> Result<Routes, tonic_reflection::server::Error> {
-    let kv = KvServer::new(kv::KvService::new(Arc::clone(edge)))
+    let kv = KvServer::new(kv::KvService::new(Arc::clone(service)))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = AdminServer::new(admin::NodeAdmin::new(Arc::clone(edge)));
+    let admin = AdminServer::new(admin::NodeAdmin::new(Arc::clone(service)));
     let security = SecurityServer::new(security::NodeSecurity {
-        edge: Arc::clone(edge),
+        service: Arc::clone(service),
     });
     let ours = Routes::new(kv)
         .add_service(admin)
         .add_service(security)
         .add_service(SitesServer::new(sites::NodeSites {
-            edge: Arc::clone(edge),
+            service: Arc::clone(service),
         }))
         .add_service(ClusterServer::new(cluster::NodeCluster {
-            edge: Arc::clone(edge),
+            service: Arc::clone(service),
         }))
         .into_axum_router();
     let gate = gate::Gate {
-        edge: Arc::clone(edge),
+        service: Arc::clone(service),
         schema: schema::Schema::get()
             .map_err(tonic_reflection::server::Error::InvalidFileDescriptorSet)?,
     };
     let ours = ours.route_layer(from_fn_with_state(gate, gate::gate));
     // The standard services need no credentials and are not charged to the memory budget, so their requests must be small.
-    let mut routes = Routes::from(ours.layer(map_response_with_state(Arc::clone(edge), explained)))
-        .add_service(health.max_decoding_message_size(SMALL_BODY_BYTES_MAX));
+    let mut routes =
+        Routes::from(ours.layer(map_response_with_state(Arc::clone(service), explained)))
+            .add_service(health.max_decoding_message_size(SMALL_BODY_BYTES_MAX));
     if reflection {
         // Serve both versions, because older clients know only v1alpha.
         let described = || {
@@ -156,18 +159,18 @@ pub fn client_routes<H: Health>(
 }
 
 /// Adds the standard error details to the response for a request that the transport rejected without reading it.
-async fn explained(State(edge): State<Arc<Edge>>, response: Response) -> Response {
+async fn explained(State(service): State<Arc<Service>>, response: Response) -> Response {
     let status = Status::from_header_map(response.headers());
     match status.as_ref().and_then(unreadable) {
-        Some(failure) => edge.refusal(failure).into_http(),
+        Some(failure) => service.refusal(failure).into_http(),
         None => response,
     }
 }
 
 /// Builds the service of the peer port. `greeting` provides this node's handshake.
-pub fn peer_routes(edge: &Arc<Edge>, greeting: Arc<Greeting>) -> Routes {
-    edge.set_greeting(&greeting);
-    let peer = PeerServer::new(PeerService::new(Arc::clone(edge), greeting))
+pub fn peer_routes(service: &Arc<Service>, greeting: Arc<Greeting>) -> Routes {
+    service.set_greeting(&greeting);
+    let peer = PeerServer::new(PeerService::new(Arc::clone(service), greeting))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     Routes::new(peer)

@@ -49,23 +49,23 @@ use self::guard::Guard;
 pub use crate::json;
 use crate::json::DescriptorError;
 use crate::limits::HTTP_BODY_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::HttpSettings;
 
 /// The gateway and the console of a node.
 ///
 /// # Errors
 /// If the descriptors of `hansa.v1` are corrupted, which cannot happen in a build of this crate.
-pub fn routes(edge: &Arc<Edge>) -> Result<Router, DescriptorError> {
-    routes_with(edge, &HttpSettings::default())
+pub fn routes(service: &Arc<Service>) -> Result<Router, DescriptorError> {
+    routes_with(service, &HttpSettings::default())
 }
 
 /// Like [`routes`], but browsers may also use these host names and origins.
 pub(crate) fn routes_with(
-    edge: &Arc<Edge>,
+    service: &Arc<Service>,
     allowed: &HttpSettings,
 ) -> Result<Router, DescriptorError> {
-    let gateway = Arc::new(Gateway::new(Arc::clone(edge))?);
+    let gateway = Arc::new(Gateway::new(Arc::clone(service))?);
     let guard = Arc::new(Guard {
         allowed: allowed.clone(),
         gateway: Arc::clone(&gateway),

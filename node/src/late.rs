@@ -38,7 +38,7 @@ use crate::limits::{
 };
 use crate::open::heal::report::DAMAGED;
 use crate::open::renewal::{LATE, MERGED, Renewal, old_stores};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::endpoint::MERGED_ROW_PREFIX;
 use crate::store::directory::{replace_file, sync_names};
 use crate::store::keyring::Keyring;
@@ -51,7 +51,7 @@ pub(crate) struct LateRowMerger {
     pub(crate) keys: Option<Arc<Keyring>>,
     pub(crate) cluster: ClusterId,
     pub(crate) region: RegionId,
-    pub(crate) edge: Arc<Edge>,
+    pub(crate) service: Arc<Service>,
 }
 
 /// The file next to an old store that holds the key at which the merge resumes.
@@ -84,7 +84,7 @@ impl LateRowMerger {
             tracing::error!(%error, "cannot merge the writes that only an old store of this node has; retrying");
             tokio::time::sleep(LATE_STORE_RETRY).await;
         }
-        self.edge.driver.late_merged();
+        self.service.driver.late_merged();
     }
 
     async fn try_to_merge_all(&self) -> Result<(), StoreError> {
@@ -137,7 +137,7 @@ impl LateRowMerger {
     /// first waits until the node has recovered and votes again, because only then are the time ranges of those writes (*gaps*) known.
     async fn merge_after_healing(&self, aside: &Path) -> Result<(), StoreError> {
         self.until_writable().await;
-        let gaps = self.edge.driver.own_gaps();
+        let gaps = self.service.driver.own_gaps();
         // The operator may have deleted the directory.
         if !aside.join(LATE).exists() {
             return Ok(());
@@ -219,11 +219,11 @@ impl LateRowMerger {
     pub(crate) async fn merge_row(&self, row: Row, state: State) -> Result<(), Refusal> {
         loop {
             self.until_writable().await;
-            let deadline = self.edge.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
+            let deadline = self.service.driver.monotonic() + Duration::from_millis(DEADLINE_MAX_MS);
             let merge = Command::Merge(row.clone(), self.cluster, state.clone());
             // If the keyspace has a unique index, each replica queues the row for a check.
             let submitted = self
-                .edge
+                .service
                 .driver
                 .submit(plain(merge, Level::Eventual, 0, deadline));
             match submitted.await {
@@ -236,7 +236,7 @@ impl LateRowMerger {
     }
 
     async fn until_writable(&self) {
-        while self.edge.driver.status().standing != Standing::Voting {
+        while self.service.driver.status().standing != Standing::Voting {
             tokio::time::sleep(STATUS_INTERVAL).await;
         }
     }

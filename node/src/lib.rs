@@ -13,12 +13,12 @@
 //! A client calls `Kv.Put` at level `eventual`. The request moves down through four directories:
 //!
 //! 1. `grpc/gate.rs` checks the credentials and the memory budget before the request is decoded.
-//!    `grpc/kv.rs` extracts the credentials and the transport's deadline, and calls `Edge::serve`. `Edge` is the state
+//!    `grpc/kv.rs` extracts the credentials and the transport's deadline, and calls `Service::serve`. `Service` is the state
 //!    that all request handlers share. The streaming call `Pipe` (`grpc/pipe.rs`) and the HTTP gateway
 //!    (`http/gateway.rs`) call the same function.
 //! 2. `service/request/serve.rs` identifies the caller, and checks access rules, residency and rate limits.
 //!    `service/request/dispatch.rs` calls the handler.
-//! 3. `service/kv.rs` uses `wire.rs` to validate the message and convert it to a request of the core. `Edge::execute` in
+//! 3. `service/kv.rs` uses `wire.rs` to validate the message and convert it to a request of the core. `Service::execute` in
 //!    `service.rs` submits that request and enforces its deadline.
 //! 4. `DriverHandle::request` in `driver.rs` queues the request in `driver/mailbox.rs`. The async task now waits.
 //! 5. The driver thread (`driver/turns.rs`) passes the request to the core, which reads through `store/overlay.rs`. The
@@ -37,7 +37,7 @@
 //! - Only the driver thread passes events to the core.
 //! - A reply or message that depends on a write leaves the node only after that write is durable ([`driver`]).
 //! - A node serves nothing until it has checked its data directory for damaged metadata and lost data ([`open`]).
-//! - Every client request for data passes through `Edge::serve`, whatever its transport. The DynamoDB endpoint applies the same
+//! - Every client request for data passes through `Service::serve`, whatever its transport. The DynamoDB endpoint applies the same
 //!   rules through `service/request/endpoint.rs`.
 //! - Dependencies run one way: `server`, then `grpc`, `http` and `peers`, then `service`, `wire`, `driver` and `store`.
 //!   `cargo xtask tidy` enforces the layers.

@@ -51,7 +51,7 @@ pub use crate::legacy::StartArguments;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::{Derived, LiveNames, Names, TopologySettings};
 use crate::wire::{Packable, encode_envelope};
 
@@ -209,7 +209,7 @@ pub(crate) struct Dialler {
     pub(crate) driver: DriverHandle,
     pub(crate) greeting: Arc<Greeting>,
     pub(crate) names: LiveNames,
-    pub(crate) edge: Option<Arc<Edge>>,
+    pub(crate) service: Option<Arc<Service>>,
 }
 
 impl Dialler {
@@ -217,11 +217,15 @@ impl Dialler {
     pub(crate) fn start(self, runtime: &Handle) -> Peers {
         let _ = self.outboxes.greeting.set(Arc::clone(&self.greeting));
         let (mut links, outboxes) = (JoinSet::new(), Arc::clone(&self.outboxes));
-        if let Some(edge) = &self.edge {
-            let (outboxes, edge) = (Arc::clone(&outboxes), Arc::clone(edge));
-            links.spawn_on(trips::tell(outboxes, self.driver.clone(), edge), runtime);
+        if let Some(service) = &self.service {
+            let (outboxes, service) = (Arc::clone(&outboxes), Arc::clone(service));
+            links.spawn_on(trips::tell(outboxes, self.driver.clone(), service), runtime);
         }
-        if !self.edge.as_ref().is_some_and(|edge| edge.is_joining()) {
+        if !self
+            .service
+            .as_ref()
+            .is_some_and(|service| service.is_joining())
+        {
             links.spawn_on(self.keep(), runtime);
         }
         Peers { links, outboxes }
@@ -280,7 +284,7 @@ impl Dialler {
             greeting: Arc::clone(&self.greeting),
             outbox,
             names: self.names.clone(),
-            edge: self.edge.clone(),
+            service: self.service.clone(),
             driver: self.driver.clone(),
             metrics: Arc::clone(&self.outboxes.metrics),
         })

@@ -78,7 +78,7 @@ use crate::open::{self, Node, OpenError, Plan};
 use crate::peers::{Dialler, Outboxes, Peers};
 use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
-use crate::service::{self, Edge, Offer};
+use crate::service::{self, Offer, Service};
 use crate::settings::{
     HttpSettings, Join, LiveNames, Names, SettingsError, StorageSettings, TopologySpec,
 };
@@ -533,7 +533,7 @@ async fn space_freed(store: &dyn Store, dir: &Path) {
 
 /// Waits until the scrub has found damaged tables, and the node may replace them.
 async fn tables_to_heal(
-    edge: &Edge,
+    service: &Service,
     store: &dyn Store,
     mut found: watch::Receiver<Option<Healable>>,
 ) -> Vec<DamagedTable> {
@@ -547,7 +547,7 @@ async fn tables_to_heal(
         else {
             return std::future::pending().await;
         };
-        if edge
+        if service
             .try_to_take_healing_turn(&shards, store.room_for(bytes).is_ok())
             .await
         {
@@ -573,7 +573,7 @@ struct ServiceParts<'a> {
 
 /// The tasks that use the network.
 struct NetworkTasks {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     reporter: Health,
     links: Peers,
     rpc: Rpc,
@@ -597,17 +597,17 @@ impl ServiceParts<'_> {
         let formats = formats.telling(handle.clone());
         let greeting = Greeting::live(self.names.clone(), me, opened, formats);
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
-        let edge = self.edge(handle, &metrics, self.traces(&rpc)?);
+        let service = self.service(handle, &metrics, self.traces(&rpc)?);
         if let Some(hub) = &self.settings.hub {
-            edge.become_site(hub, self.settings);
+            service.become_site(hub, self.settings);
         }
-        edge.set_compactions(Arc::clone(&self.compactions));
+        service.set_compactions(Arc::clone(&self.compactions));
         let follower = ConfigurationFollower {
             settings: self.settings.clone(),
             file: self.file.clone(),
             me,
             driver: handle.clone(),
-            edge: Arc::clone(&edge),
+            service: Arc::clone(&service),
             greeting: Arc::clone(&greeting),
             metrics: Arc::clone(&metrics),
             keys: self.keys.cloned(),
@@ -621,14 +621,14 @@ impl ServiceParts<'_> {
             outboxes,
             driver: handle.clone(),
             greeting: Arc::clone(&greeting),
-            names: edge.live_names().clone(),
-            edge: Some(Arc::clone(&edge)),
+            names: service.live_names().clone(),
+            service: Some(Arc::clone(&service)),
         };
         let links = dialler.start(rpc.handle());
         let reporter = rpc
             .serve(
                 listeners,
-                &edge,
+                &service,
                 greeting,
                 metrics,
                 self.settings,
@@ -642,16 +642,19 @@ impl ServiceParts<'_> {
             keys: self.keys.cloned(),
             cluster: names.cluster(),
             region: handle.status().region,
-            edge: Arc::clone(&edge),
+            service: Arc::clone(&service),
         };
         // The task handles are not needed, because both tasks end with the runtime.
         drop(rpc.handle().spawn(late.merge_all()));
-        drop(rpc.handle().spawn(Arc::clone(&edge).run_background_tasks()));
+        drop(
+            rpc.handle()
+                .spawn(Arc::clone(&service).run_background_tasks()),
+        );
         let node = &self.settings.node;
         tracing::info!(node, start = opened.start, "serving");
         notify_supervisor(NotifyState::Ready);
         Ok(NetworkTasks {
-            edge,
+            service,
             reporter,
             links,
             rpc,
@@ -659,7 +662,12 @@ impl ServiceParts<'_> {
         })
     }
 
-    fn edge(&self, handle: &DriverHandle, metrics: &Arc<Metrics>, traces: Traces) -> Arc<Edge> {
+    fn service(
+        &self,
+        handle: &DriverHandle,
+        metrics: &Arc<Metrics>,
+        traces: Traces,
+    ) -> Arc<Service> {
         let kept = self.settings.data_dir.join(LEVELS_FILE);
         let defaults = DefaultLevels::open(self.names.get(), kept, || service::now(handle));
         let safeguards = Safeguards {
@@ -673,7 +681,7 @@ impl ServiceParts<'_> {
                 && configuration::holds_nothing(&**self.store).unwrap_or(false),
         };
         let (names, metrics) = (self.names.clone(), Arc::clone(metrics));
-        Edge::guarded(
+        Service::guarded(
             names,
             self.me,
             self.opened,
@@ -718,8 +726,8 @@ impl NetworkTasks {
             };
             let end = tokio::select! {
                 eviction = self.handle.outdated() => StopReason::Outdated(eviction),
-                Some(offered) = self.edge.offered(fits) => StopReason::Offered(offered),
-                tables = tables_to_heal(&self.edge, store, found) => StopReason::Damaged(tables),
+                Some(offered) = self.service.offered(fits) => StopReason::Offered(offered),
+                tables = tables_to_heal(&self.service, store, found) => StopReason::Damaged(tables),
                 () = space_freed(store, &settings.data_dir) => StopReason::SpaceFreed,
             };
             // The restart may move the store's files, so wait for any compaction to end first. That can take minutes, during which the
@@ -739,23 +747,23 @@ impl NetworkTasks {
     async fn stop(self, driver: Driver) -> Result<(), Stuck> {
         self.reporter.stop().await;
         self.handle.begin_shutdown();
-        let _ = timeout(DRAIN_WITHIN, self.edge.requests_finished()).await;
+        let _ = timeout(DRAIN_WITHIN, self.service.requests_finished()).await;
         // End the Pipes before the connections. A connection closes only after the client has acknowledged the GOAWAY frame, and by
         // then the client has read the final status of each Pipe.
-        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.pipes().close()).await;
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.service.pipes().close()).await;
         self.rpc.stop_accepting();
-        let _ = timeout(CLOSE_STREAMS_WITHIN, self.edge.incoming_links().close()).await;
+        let _ = timeout(CLOSE_STREAMS_WITHIN, self.service.incoming_links().close()).await;
         let send_last_messages = async {
             self.handle.flush().await;
             self.links.finish().await;
         };
         let _ = timeout(CLOSE_STREAMS_WITHIN, send_last_messages).await;
         self.links.stop().await;
-        self.edge.finish_traces().await;
+        self.service.finish_traces().await;
         let stopped = driver.stop(STOP_WITHIN).await;
         self.rpc.stop().await;
         // An unresponsive disk must not block the shutdown.
-        let _ = timeout(STOP_WITHIN, self.edge.finish_audit()).await;
+        let _ = timeout(STOP_WITHIN, self.service.finish_audit()).await;
         stopped
     }
 }

@@ -4,18 +4,18 @@
 //! converts them to requests of the core, and builds the replies. It also implements features that are built on top of the core's
 //! operations, such as named consumers and encryption per data subject.
 //!
-//! [`Edge`] is the state that all handlers of one node share. Each directory below adds methods to `Edge`, and most own
+//! [`Service`] is the state that all handlers of one node share. Each directory below adds methods to `Service`, and most own
 //! one of its fields. Handlers take and return the protobuf messages of `hansa.v1`, and fail with a [`Failure`], which each
-//! transport converts to its own kind of error. `Edge::execute` submits a request to the core, and
-//! `Edge::run_background_tasks` runs the periodic work.
+//! transport converts to its own kind of error. `Service::execute` submits a request to the core, and
+//! `Service::run_background_tasks` runs the periodic work.
 //!
-//! The topology can change at any time. A handler gets the current topology from `Edge::names` and must not keep it
+//! The topology can change at any time. A handler gets the current topology from `Service::names` and must not keep it
 //! beyond one request.
 //!
 //! # Layers
 //!
 //! Each directory is a layer, and uses only the layers before it in this list. This file belongs to the first layer, and calls later
-//! layers only to start their tasks and to reroute a request in `Edge::execute`. `xtask/src/tidy/service.rs` enforces the order, and
+//! layers only to start their tasks and to reroute a request in `Service::execute`. `xtask/src/tidy/service.rs` enforces the order, and
 //! lists the exceptions. To follow a client's request, start with `service/request.rs` and continue with `service/kv.rs`.
 //!
 //! 1. `service/base.rs`: the state and the helpers that all features share.
@@ -83,9 +83,9 @@ use crate::traces::Traces;
 use crate::wire::request_ids::hlc_for_client;
 
 /// The state that all request handlers of one node share.
-pub struct Edge {
+pub struct Service {
     /// Lets a handler that has only a reference start a task.
-    this: Weak<Edge>,
+    this: Weak<Service>,
     names: LiveNames,
     pub(crate) node: NodeId,
     pub(crate) opened: Opened,
@@ -108,7 +108,7 @@ pub struct Edge {
     link: OnceLock<Arc<Link>>,
 }
 
-impl Edge {
+impl Service {
     /// Creates the handler state of `node`, without certificates or encryption keys. `opened` describes how its store was opened.
     pub fn new(
         names: Arc<Names>,
@@ -118,8 +118,8 @@ impl Edge {
         metrics: Arc<Metrics>,
         defaults: DefaultLevels,
         traces: Traces,
-    ) -> Arc<Edge> {
-        Edge::guarded(
+    ) -> Arc<Service> {
+        Service::guarded(
             LiveNames::new(names),
             node,
             opened,
@@ -131,7 +131,7 @@ impl Edge {
         )
     }
 
-    /// Like [`Edge::new`], but with certificates or encryption keys.
+    /// Like [`Service::new`], but with certificates or encryption keys.
     pub(crate) fn guarded(
         names: LiveNames,
         node: NodeId,
@@ -141,12 +141,12 @@ impl Edge {
         defaults: DefaultLevels,
         traces: Traces,
         safeguards: Safeguards,
-    ) -> Arc<Edge> {
+    ) -> Arc<Service> {
         let admin = AdminState::new(&driver);
         let is_joining = safeguards.is_joining;
         let security = SecurityState::open(defaults.dir(), &names, node, &metrics, safeguards);
         let base = BaseState::new(defaults, &metrics);
-        Arc::new_cyclic(|this| Edge {
+        Arc::new_cyclic(|this| Service {
             this: Weak::clone(this),
             names,
             node,
@@ -171,7 +171,7 @@ impl Edge {
     }
 
     /// Runs all background tasks until the future is dropped.
-    pub(crate) async fn run_background_tasks(self: Arc<Edge>) {
+    pub(crate) async fn run_background_tasks(self: Arc<Service>) {
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
             Arc::clone(&self).poll_levels_of_format_1(),
@@ -248,18 +248,18 @@ impl Edge {
     }
 
     /// An owned handle of this state. The conversion cannot fail while a reference exists.
-    fn shared(&self) -> Result<Arc<Edge>, Failure> {
+    fn shared(&self) -> Result<Arc<Service>, Failure> {
         let this = self.this.upgrade();
         this.ok_or_else(|| Failure::internal("internal error: the node's state was dropped"))
     }
 
     /// Runs work that may block on the disk in the blocking thread pool.
     async fn blocking<T: Send + 'static>(
-        self: &Arc<Edge>,
-        work: impl FnOnce(&Edge) -> T + Send + 'static,
+        self: &Arc<Service>,
+        work: impl FnOnce(&Service) -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let edge = Arc::clone(self);
-        let done = tokio::task::spawn_blocking(move || work(&edge)).await;
+        let service = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(move || work(&service)).await;
         done.map_err(|error| Failure::internal(error.to_string()))
     }
 

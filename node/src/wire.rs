@@ -433,7 +433,7 @@ impl Options {
             ttl: None,
             keeps_ttl: false,
             max_staleness: self.max_staleness,
-            // `Edge::execute` sets the catalog when it plans a write.
+            // `Service::execute` sets the catalog when it plans a write.
             catalog: 0,
             deadline: self.deadline,
         }

@@ -15,17 +15,17 @@ use super::transport_deadline;
 use crate::access::credentials_of;
 use crate::failure::Failure;
 use crate::metrics::Health as _;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::admin::backup::Pages;
 
 /// The service `hansa.v1.Admin` of a node.
 pub(super) struct NodeAdmin {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
 }
 
 impl NodeAdmin {
-    pub(super) fn new(edge: Arc<Edge>) -> NodeAdmin {
-        NodeAdmin { edge }
+    pub(super) fn new(service: Arc<Service>) -> NodeAdmin {
+        NodeAdmin { service }
     }
 }
 
@@ -36,7 +36,7 @@ impl Admin for NodeAdmin {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusReply>, Status> {
         Ok(Response::new(
-            self.edge.status_reply(&credentials_of(&request).who),
+            self.service.status_reply(&credentials_of(&request).who),
         ))
     }
 
@@ -44,17 +44,18 @@ impl Admin for NodeAdmin {
         &self,
         _: Request<v1::TopologyRequest>,
     ) -> Result<Response<v1::TopologyReply>, Status> {
-        Ok(Response::new(self.edge.topology_reply()))
+        Ok(Response::new(self.service.topology_reply()))
     }
 
     async fn metrics(
         &self,
         _: Request<v1::MetricsRequest>,
     ) -> Result<Response<v1::MetricsReply>, Status> {
-        let metrics = &self.edge.metrics;
-        self.edge.refresh(metrics);
+        let metrics = &self.service.metrics;
+        self.service.refresh(metrics);
         let text = metrics.encode();
-        let text = text.map_err(|error| self.edge.refusal(Failure::internal(error.to_string())))?;
+        let text =
+            text.map_err(|error| self.service.refusal(Failure::internal(error.to_string())))?;
         Ok(Response::new(v1::MetricsReply { text }))
     }
 
@@ -63,17 +64,20 @@ impl Admin for NodeAdmin {
         request: Request<v1::DigestRequest>,
     ) -> Result<Response<v1::DigestReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let reply = self.edge.digests(request.into_inner(), within).await;
-        self.edge.answer(reply)
+        let reply = self.service.digests(request.into_inner(), within).await;
+        self.service.answer(reply)
     }
 
     async fn conflicts(
         &self,
         request: Request<v1::ConflictsRequest>,
     ) -> Result<Response<v1::ConflictsReply>, Status> {
-        let principal = self.edge.principal(&request);
-        let page = self.edge.conflicts(&principal, request.into_inner()).await;
-        self.edge.answer(page)
+        let principal = self.service.principal(&request);
+        let page = self
+            .service
+            .conflicts(&principal, request.into_inner())
+            .await;
+        self.service.answer(page)
     }
 
     async fn set_link(
@@ -82,7 +86,7 @@ impl Admin for NodeAdmin {
     ) -> Result<Response<v1::SetLinkReply>, Status> {
         let message = "only a demo can cut and heal links; send this request to the admin \
                        address that `hansa demo` prints";
-        Err(self.edge.refusal(Failure::not_served(message)))
+        Err(self.service.refusal(Failure::not_served(message)))
     }
 
     async fn repair(
@@ -90,10 +94,10 @@ impl Admin for NodeAdmin {
         request: Request<v1::RepairRequest>,
     ) -> Result<Response<v1::RepairReply>, Status> {
         let reply = self
-            .edge
-            .repair(&self.edge.principal(&request), request.get_ref())
+            .service
+            .repair(&self.service.principal(&request), request.get_ref())
             .await;
-        self.edge.answer(reply)
+        self.service.answer(reply)
     }
 
     async fn compact(
@@ -101,22 +105,23 @@ impl Admin for NodeAdmin {
         request: Request<v1::CompactRequest>,
     ) -> Result<Response<v1::CompactReply>, Status> {
         let reply = self
-            .edge
-            .compact(&self.edge.principal(&request), request.get_ref())
+            .service
+            .compact(&self.service.principal(&request), request.get_ref())
             .await;
-        self.edge.answer(reply)
+        self.service.answer(reply)
     }
 
     async fn evict_region(
         &self,
         request: Request<v1::EvictRegionRequest>,
     ) -> Result<Response<v1::EvictRegionReply>, Status> {
-        let principal = self.edge.principal(&request);
+        let principal = self.service.principal(&request);
         let evicted = self
-            .edge
+            .service
             .serve_evict_region(&principal, request.get_ref())
             .await;
-        self.edge.answer(evicted.map(|()| v1::EvictRegionReply {}))
+        self.service
+            .answer(evicted.map(|()| v1::EvictRegionReply {}))
     }
 
     async fn set_default_level(
@@ -124,19 +129,22 @@ impl Admin for NodeAdmin {
         request: Request<v1::SetDefaultLevelRequest>,
     ) -> Result<Response<v1::SetDefaultLevelReply>, Status> {
         let reply = self
-            .edge
-            .set_default_level(&self.edge.principal(&request), request.get_ref())
+            .service
+            .set_default_level(&self.service.principal(&request), request.get_ref())
             .await;
-        self.edge.answer(reply)
+        self.service.answer(reply)
     }
 
     async fn drain(
         &self,
         request: Request<v1::DrainRequest>,
     ) -> Result<Response<v1::DrainReply>, Status> {
-        let principal = self.edge.principal(&request);
-        let reply = self.edge.drain(&principal, !request.get_ref().resume).await;
-        self.edge.answer(reply)
+        let principal = self.service.principal(&request);
+        let reply = self
+            .service
+            .drain(&principal, !request.get_ref().resume)
+            .await;
+        self.service.answer(reply)
     }
 
     async fn hot_keys(
@@ -144,7 +152,8 @@ impl Admin for NodeAdmin {
         request: Request<v1::HotKeysRequest>,
     ) -> Result<Response<v1::HotKeysReply>, Status> {
         Ok(Response::new(
-            self.edge.hot_keys_reply(&self.edge.principal(&request)),
+            self.service
+                .hot_keys_reply(&self.service.principal(&request)),
         ))
     }
 
@@ -152,9 +161,9 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::ConfirmTimeRequest>,
     ) -> Result<Response<v1::ConfirmTimeReply>, Status> {
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        let reply = self.edge.serve_confirm_time(&principal, &request).await;
-        self.edge.answer(reply)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self.service.serve_confirm_time(&principal, &request).await;
+        self.service.answer(reply)
     }
 
     async fn restore_progress(
@@ -162,11 +171,11 @@ impl Admin for NodeAdmin {
         request: Request<v1::RestoreProgressRequest>,
     ) -> Result<Response<v1::RestoreProgressReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
         let reply = self
-            .edge
+            .service
             .serve_restore_progress(&principal, request, within);
-        self.edge.answer(reply.await)
+        self.service.answer(reply.await)
     }
 
     async fn restore_rows(
@@ -174,18 +183,18 @@ impl Admin for NodeAdmin {
         request: Request<v1::RestoreRowsRequest>,
     ) -> Result<Response<v1::RestoreRowsReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        let reply = self.edge.serve_restore_rows(&principal, request, within);
-        self.edge.answer(reply.await)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self.service.serve_restore_rows(&principal, request, within);
+        self.service.answer(reply.await)
     }
 
     async fn record_restore(
         &self,
         request: Request<v1::RecordRestoreRequest>,
     ) -> Result<Response<v1::RecordRestoreReply>, Status> {
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        let reply = self.edge.serve_record_restore(&principal, request).await;
-        self.edge.answer(reply)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self.service.serve_record_restore(&principal, request).await;
+        self.service.answer(reply)
     }
 
     async fn undo_rows(
@@ -193,9 +202,9 @@ impl Admin for NodeAdmin {
         request: Request<v1::UndoRowsRequest>,
     ) -> Result<Response<v1::UndoRowsReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        let reply = self.edge.serve_undo_rows(&principal, request, within);
-        self.edge.answer(reply.await)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self.service.serve_undo_rows(&principal, request, within);
+        self.service.answer(reply.await)
     }
 
     type ReadShardStream = Pages;
@@ -204,9 +213,9 @@ impl Admin for NodeAdmin {
         &self,
         request: Request<v1::ReadShardRequest>,
     ) -> Result<Response<Pages>, Status> {
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        self.edge
-            .answer(self.edge.serve_read_shard(&principal, request).await)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        self.service
+            .answer(self.service.serve_read_shard(&principal, request).await)
     }
 
     async fn read_log(
@@ -214,9 +223,12 @@ impl Admin for NodeAdmin {
         request: Request<v1::ReadLogRequest>,
     ) -> Result<Response<v1::ReadLogReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
-        let reply = self.edge.serve_read_log(&principal, request, within).await;
-        self.edge.answer(reply)
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self
+            .service
+            .serve_read_log(&principal, request, within)
+            .await;
+        self.service.answer(reply)
     }
 
     async fn merge_page(
@@ -224,12 +236,12 @@ impl Admin for NodeAdmin {
         request: Request<v1::MergePageRequest>,
     ) -> Result<Response<v1::MergePageReply>, Status> {
         let within = transport_deadline(request.metadata());
-        let (principal, request) = (self.edge.principal(&request), request.into_inner());
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
         let reply = self
-            .edge
+            .service
             .serve_merge_page(&principal, request, within)
             .await;
-        self.edge.answer(reply)
+        self.service.answer(reply)
     }
 }
 

@@ -7,11 +7,11 @@ use hansa_proto::v1::cluster_server::Cluster;
 use tonic::{Request, Response, Status};
 
 use crate::access::credentials_of;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The service `hansa.v1.Cluster` of a node.
 pub(super) struct NodeCluster {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
 }
 
 #[tonic::async_trait]
@@ -20,9 +20,9 @@ impl Cluster for NodeCluster {
         &self,
         request: Request<v1::ApplyTopologyRequest>,
     ) -> Result<Response<v1::ApplyTopologyReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge.answer(
-            self.edge
+        let principal = self.service.principal(&request);
+        self.service.answer(
+            self.service
                 .apply_topology(&principal, request.get_ref())
                 .await,
         )
@@ -33,8 +33,11 @@ impl Cluster for NodeCluster {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<v1::CheckReply>, Status> {
         let shown = credentials_of(&request);
-        self.edge
-            .answer(self.edge.check_reply(&shown.who, *request.get_ref()).await)
+        self.service.answer(
+            self.service
+                .check_reply(&shown.who, *request.get_ref())
+                .await,
+        )
     }
 
     async fn join(
@@ -42,9 +45,10 @@ impl Cluster for NodeCluster {
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::TopologyReply>, Status> {
         let heard = self
-            .edge
+            .service
             .join(&credentials_of(&request), request.get_ref())
             .await;
-        self.edge.answer(heard.map(|()| self.edge.topology_reply()))
+        self.service
+            .answer(heard.map(|()| self.service.topology_reply()))
     }
 }

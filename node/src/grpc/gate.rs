@@ -21,7 +21,7 @@ use crate::driver::{Charge, RequestMemory};
 use crate::failure::Failure;
 use crate::http::outgoing::charge_response;
 use crate::limits::MEMORY_WAIT_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::security::gate::{CALLS, DESCRIBE_SITE, JOIN};
 
 const PIPE: &str = "/hansa.v1.Kv/Pipe";
@@ -29,30 +29,30 @@ const PIPE: &str = "/hansa.v1.Kv/Pipe";
 /// The state of [`gate`].
 #[derive(Clone)]
 pub(super) struct Gate {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
     pub(super) schema: &'static Schema,
 }
 
 /// Runs before the services of `hansa.v1` on the client port.
 pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next) -> Response {
     let (head, body) = request.into_parts();
-    let (edge, path) = (&gate.edge, head.uri.path());
+    let (service, path) = (&gate.service, head.uri.path());
     let (shown, call) = (
         Credentials::of(&head.extensions, &head.headers),
         gate.schema.call(path),
     );
     let principal = if call.is_some_and(|it| it.command.is_some()) {
-        edge.identify(&shown).await
+        service.identify(&shown).await
     } else if path.starts_with("/hansa.v1.Kv/") || path == JOIN || path == DESCRIBE_SITE {
-        edge.identify_now(&shown)
+        service.identify_now(&shown)
     } else {
         let name = CALLS
             .iter()
             .find(|(known, ..)| *known == path)
             .map_or("", |(_, name, _)| name);
-        match edge.admit(&shown, name).await {
+        match service.admit(&shown, name).await {
             Ok(principal) => principal,
-            Err(failure) => return edge.refusal(failure).into_http(),
+            Err(failure) => return service.refusal(failure).into_http(),
         }
     };
     let is_compressed = head
@@ -65,7 +65,7 @@ pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next)
     };
     if path == PIPE {
         let response = intake::open(&gate, call, shown.clone(), Request::from_parts(head, body));
-        return charge_response(response, edge, &shown, principal.caller, None);
+        return charge_response(response, service, &shown, principal.caller, None);
     }
     let (message, charge) = match gate.receive(call, &head, body, &shown, &principal).await {
         Ok(received) => received,
@@ -77,7 +77,7 @@ pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next)
     let response = Arc::clone(&memory)
         .scope(next.run(Request::from_parts(head, body)))
         .await;
-    charge_response(response, edge, &shown, principal.caller, Some(memory))
+    charge_response(response, service, &shown, principal.caller, Some(memory))
 }
 
 impl Gate {
@@ -96,8 +96,8 @@ impl Gate {
             .await
             .and_then(|it| it.ok_or_else(malformed));
         let reject = |failure: Failure, first_bytes: &[u8]| {
-            self.edge.refusal(match call.command {
-                Some(command) => self.edge.reject_undecoded(
+            self.service.refusal(match call.command {
+                Some(command) => self.service.reject_undecoded(
                     principal,
                     command,
                     keyspace_in(command, first_bytes),
@@ -119,7 +119,14 @@ impl Gate {
         let patience =
             timeout_in(&head.headers).map_or(MEMORY_WAIT_MAX, |it| MEMORY_WAIT_MAX.min(it / 2));
         let charge = reader
-            .receive(&mut start, &self.edge, encoding, shown, principal, patience)
+            .receive(
+                &mut start,
+                &self.service,
+                encoding,
+                shown,
+                principal,
+                patience,
+            )
             .await?
             .map_err(|failure| reject(failure, &start.bytes[..]))?;
         // A caller without credentials must not keep a charge by leaving its stream open.

@@ -26,7 +26,7 @@ use tonic_health::server::HealthReporter;
 
 use crate::driver::Condition;
 use crate::limits::HEALTH_INTERVAL;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::admin::health::{NotServing, REGIONAL};
 
 /// Keeps the health service up to date.
@@ -44,23 +44,23 @@ pub async fn service() -> (Reporter, HealthServer<impl Health>) {
 
 impl Reporter {
     /// Updates the service from the driver's status every [`HEALTH_INTERVAL`], until the future is dropped.
-    pub async fn keep(&self, edge: Arc<Edge>) {
+    pub async fn keep(&self, service: Arc<Service>) {
         let mut ticks = tokio::time::interval(HEALTH_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut said, mut answered) = (None, true);
         loop {
             ticks.tick().await;
-            let answers = edge.disk_answers();
+            let answers = service.disk_answers();
             // A node whose disk is full or has failed does not sync at all, so log missing syncs only while the node is serving.
-            if answered && !answers && edge.driver.condition() == Condition::Serving {
-                let silent = edge.metrics.disk_silent_for();
+            if answered && !answers && service.driver.condition() == Condition::Serving {
+                let silent = service.metrics.disk_silent_for();
                 tracing::error!(
                     ?silent,
                     "the disk is not responding, so writes cannot be made durable"
                 );
             }
             answered = answers;
-            let now = edge.level_names();
+            let now = service.level_names();
             // Notify watchers only of changes.
             if said.as_ref() != Some(&now) {
                 self.report(now.as_deref().ok()).await;

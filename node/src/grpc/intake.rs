@@ -34,14 +34,14 @@ use crate::mutant::{DiskMutant, DiskRules};
 /// Serves `Kv.Pipe`.
 pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Request) -> Response {
     if DiskRules::of_process().broken(DiskMutant::PipeTrusted) {
-        shown.who = Who::Node(gate.edge.node);
+        shown.who = Who::Node(gate.service.node);
     }
     let (progress, body) = Progress::watch(request);
     let intake = Box::new(Intake {
         gate: gate.clone(),
         call,
         shown: shown.clone(),
-        reader: Reader::new(track_backlog(body, gate.edge.budget(), &shown)),
+        reader: Reader::new(track_backlog(body, gate.service.budget(), &shown)),
         principal: None,
         identified_ago: 0,
         was_rejected: false,
@@ -50,7 +50,7 @@ pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Req
         let next = intake.next_request().await.transpose()?;
         Some((next, intake))
     });
-    let mut replies = Replies::new(Arc::clone(&gate.edge), shown, requests.boxed());
+    let mut replies = Replies::new(Arc::clone(&gate.service), shown, requests.boxed());
     replies.progress = progress;
     let mut response = Response::new(Body::new(EncodedReplies {
         replies,
@@ -86,7 +86,7 @@ struct Intake {
     call: Call,
     shown: Credentials,
     reader: Reader,
-    /// The caller of a recent request. It decides only whether requests are decoded, and `Edge::serve` authorizes each of them.
+    /// The caller of a recent request. It decides only whether requests are decoded, and `Service::serve` authorizes each of them.
     principal: Option<Principal>,
     /// The requests since `principal` was identified.
     identified_ago: usize,
@@ -106,7 +106,7 @@ impl Intake {
             return Ok(Some(decode(start.bytes)?.into()));
         }
         let principal = self.identify(&start).await;
-        let (edge, call) = (&self.gate.edge, self.call);
+        let (service, call) = (&self.gate.service, self.call);
         let encoding = Protobuf { schema, call };
         let patience = match self.was_rejected {
             true => Duration::ZERO,
@@ -118,7 +118,7 @@ impl Intake {
                 self.reader
                     .receive(
                         &mut start,
-                        edge,
+                        service,
                         encoding,
                         &self.shown,
                         &principal,
@@ -136,7 +136,7 @@ impl Intake {
             Err(mut failure) => {
                 let outline = schema.outline(&start.bytes);
                 if let Some(command) = outline.command {
-                    failure = edge.reject_undecoded(
+                    failure = service.reject_undecoded(
                         &principal,
                         command,
                         keyspace_in(command, outline.request),
@@ -145,7 +145,7 @@ impl Intake {
                 }
                 // Without the ID, only the end of the Pipe can report the error.
                 let Some(id) = outline.id else {
-                    return Err(edge.refusal(failure));
+                    return Err(service.refusal(failure));
                 };
                 Incoming {
                     request: v1::PipeRequest {
@@ -168,8 +168,10 @@ impl Intake {
         let principal = match self.principal.take() {
             Some(principal) if is_fresh && principal.authenticate().is_ok() => return principal,
             // The previous request has already waited for the access rules.
-            Some(principal) if principal.is_unknown() => self.gate.edge.identify_now(&self.shown),
-            _ => self.gate.edge.identify(&self.shown).await,
+            Some(principal) if principal.is_unknown() => {
+                self.gate.service.identify_now(&self.shown)
+            }
+            _ => self.gate.service.identify(&self.shown).await,
         };
         self.identified_ago = 0;
         principal

@@ -12,24 +12,24 @@ use tonic::{Request, Response, Status, Streaming};
 use super::transport_deadline;
 use crate::access::credentials_of;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
 /// The service `hansa.v1.Kv`.
 pub(super) struct KvService {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
 }
 
 impl KvService {
-    pub(super) fn new(edge: Arc<Edge>) -> KvService {
-        KvService { edge }
+    pub(super) fn new(service: Arc<Service>) -> KvService {
+        KvService { service }
     }
 }
 
 /// Implements a unary method with the handler that also serves the requests of a `Kv.Pipe` stream.
 macro_rules! unary {
-    ($service:ident, $request:ident, $call:ident) => {{
+    ($kv:ident, $request:ident, $call:ident) => {{
         let shown = credentials_of(&$request);
         let (metadata, _, request) = $request.into_parts();
         let traced = metadata.get(TRACEPARENT).and_then(|it| it.to_str().ok());
@@ -39,8 +39,8 @@ macro_rules! unary {
             traceparent: traced,
             batch_capacity: None,
         };
-        match $service
-            .edge
+        match $kv
+            .service
             .serve(RequestBody::$call(request), context)
             .await
         {
@@ -50,7 +50,7 @@ macro_rules! unary {
             )),
             Err(failure) => Err(failure),
         }
-        .map_err(|failure| $service.edge.refusal(failure))
+        .map_err(|failure| $kv.service.refusal(failure))
     }};
 }
 
@@ -196,7 +196,7 @@ impl Kv for KvService {
         &self,
         _: Request<Streaming<v1::PipeRequest>>,
     ) -> Result<Response<Self::PipeStream>, Status> {
-        self.edge.answer(Err(Failure::internal(
+        self.service.answer(Err(Failure::internal(
             "internal error: the Pipe has bypassed the node's admission",
         )))
     }

@@ -33,7 +33,7 @@ use crate::dates::Dates;
 use crate::driver::RequestMemory;
 use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::BatchCapacity;
 use crate::service::kv::parts::homes;
 use crate::service::request::closing::CloseSignal;
@@ -77,7 +77,7 @@ fn waits(request: &v1::PipeRequest) -> bool {
 
 /// The state that the requests of one Pipe share.
 struct Shared {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     /// The client's credentials. They are checked against the access rules for each request, so that a revocation applies to an open
     /// Pipe without ending it.
     shown: Credentials,
@@ -113,8 +113,8 @@ pub(super) struct Replies<S> {
 
 /// Returns a future that completes when a topology change restricts one more keyspace, or key prefix of a keyspace, to regions other than
 /// this node's region.
-fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
-    let (mut newest, node) = (edge.live_names().subscribe(), edge.node);
+fn restricted_further(service: &Service) -> BoxFuture<'static, ()> {
+    let (mut newest, node) = (service.live_names().subscribe(), service.node);
     let elsewhere = move |names: &Names| {
         let here = names.region_name(names.region_of(node));
         let is_elsewhere =
@@ -132,13 +132,13 @@ fn restricted_further(edge: &Edge) -> BoxFuture<'static, ()> {
 }
 
 impl<S> Replies<S> {
-    pub(super) fn new(edge: Arc<Edge>, shown: Credentials, requests: S) -> Replies<S> {
-        edge.metrics.pipes(1);
+    pub(super) fn new(service: Arc<Service>, shown: Credentials, requests: S) -> Replies<S> {
+        service.metrics.pipes(1);
         Replies {
-            hello_outdated: restricted_further(&edge),
-            shutdown: edge.pipes().register(),
+            hello_outdated: restricted_further(&service),
+            shutdown: service.pipes().register(),
             shared: Arc::new(Shared {
-                edge,
+                service,
                 shown,
                 batch_capacity: BatchCapacity::default(),
             }),
@@ -158,15 +158,15 @@ impl<S> Replies<S> {
     /// Builds the hello, which answers the handshake (ID 0) or a ping (any other ID). Only the handshake gets `homes`, the list of the
     /// regions that serve restricted keys, and `predecessors`.
     fn hello(&self, id: u64) -> v1::PipeReply {
-        let edge = &self.shared.edge;
-        let (names, node) = (&edge.names(), edge.node);
+        let service = &self.shared.service;
+        let (names, node) = (&service.names(), service.node);
         let region = names.node_names(node).map(|node| node.region);
         let hello = v1::Hello {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(node).to_owned(),
             region: region.map_or(String::new(), |r| names.region_name(r).to_owned()),
             epoch: names.epoch(),
-            server_hlc: edge.hlc().0,
+            server_hlc: service.hlc().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             in_flight_max: PIPE_IN_FLIGHT_MAX as u32,
             homes: if id == 0 { homes(names) } else { Vec::new() },
@@ -174,10 +174,10 @@ impl<S> Replies<S> {
             supports_cancel: true,
             supports_keep_ttl: true,
             predecessors: match id {
-                0 => edge.predecessor_clusters(),
+                0 => service.predecessor_clusters(),
                 _ => Vec::new(),
             },
-            time_lead_ms: Dates::of(&edge.driver).lead_ms(),
+            time_lead_ms: Dates::of(&service.driver).lead_ms(),
         };
         v1::PipeReply {
             id,
@@ -247,7 +247,7 @@ impl<S> Replies<S> {
             );
             let error = self
                 .shared
-                .edge
+                .service
                 .error(Failure::rejected(Reason::Overloaded, why));
             let body = Some(Body::Error(error));
             Box::pin(ready(v1::PipeReply { id, body }))
@@ -271,7 +271,7 @@ impl<S> Replies<S> {
         // The future has several kilobytes. With the allocation first, the compiler can build it in place instead of copying it.
         let place = Box::new_uninit();
         let reply = async move {
-            let edge = &shared.edge;
+            let service = &shared.service;
             let context = RequestContext {
                 shown: &shared.shown,
                 within: None,
@@ -282,7 +282,7 @@ impl<S> Replies<S> {
                 (_, Err(failure)) => Err(failure),
                 (Some(body), Ok(memory)) => {
                     // Pin the future, so that the scope does not store another copy of it.
-                    let served = pin!(edge.serve(body, context));
+                    let served = pin!(service.serve(body, context));
                     match memory {
                         Some(memory) => memory.scope(served).await,
                         None => served.await,
@@ -293,7 +293,7 @@ impl<S> Replies<S> {
                     "the request has no body; set one operation, such as `get` or `put`",
                 )),
             };
-            let body = served.unwrap_or_else(|failure| Body::Error(edge.error(failure)));
+            let body = served.unwrap_or_else(|failure| Body::Error(service.error(failure)));
             v1::PipeReply {
                 id,
                 body: Some(body),
@@ -333,7 +333,7 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
         }
         if !this.ended && this.shutdown.poll_unpin(context).is_ready() {
             this.ended = true;
-            this.last = Some(this.shared.edge.shutdown_status());
+            this.last = Some(this.shared.service.shutdown_status());
         }
         if !this.ended && this.hello_outdated.poll_unpin(context).is_ready() {
             this.end_outdated();
@@ -360,15 +360,16 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
                         // requests.
                         this.ended = true;
                         this.open.clear();
-                        return Poll::Ready(Some(Err(this.shared.edge.refusal(failure))));
+                        return Poll::Ready(Some(Err(this.shared.service.refusal(failure))));
                     }
                 }
                 Poll::Ready(Some(Err(status))) => {
                     // No further request can be read, but the earlier requests are still answered.
                     this.ended = true;
                     let failure = unreadable(&status);
-                    this.last =
-                        Some(failure.map_or(status, |failure| this.shared.edge.refusal(failure)));
+                    this.last = Some(
+                        failure.map_or(status, |failure| this.shared.service.refusal(failure)),
+                    );
                 }
             }
         }
@@ -393,7 +394,7 @@ impl<S: Stream<Item = Result<Incoming, Status>> + Unpin> Stream for Replies<S> {
 
 impl<S> Drop for Replies<S> {
     fn drop(&mut self) {
-        self.shared.edge.metrics.pipes(-1);
+        self.shared.service.metrics.pipes(-1);
     }
 }
 
@@ -406,7 +407,7 @@ fn with_unanswered_not_applied(mut status: Status) -> Status {
     status
 }
 
-impl Edge {
+impl Service {
     /// The final status of a Pipe at a node that shuts down.
     fn shutdown_status(&self) -> Status {
         with_unanswered_not_applied(self.refusal(Failure::closed("stopping")))

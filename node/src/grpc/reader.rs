@@ -18,7 +18,7 @@ use crate::limits::{
     DENIED_LIST_BYTES_MAX, LIST_ALLOWANCE_BYTES, MESSAGE_START_BYTES, REQUEST_BYTES_MAX,
     SMALL_BODY_BYTES_MAX,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::arrival::{Arrival, BodyError, Encoding};
 
 /// The size of the compression flag and the length, which precede each message.
@@ -196,14 +196,14 @@ impl Reader {
     pub(super) async fn receive(
         &mut self,
         start: &mut Start,
-        edge: &Edge,
+        service: &Service,
         encoding: Protobuf,
         shown: &Credentials,
         principal: &Principal,
         patience: Duration,
     ) -> Result<Result<Charge, Failure>, Status> {
         let arrival = Arrival {
-            edge,
+            service,
             shown,
             caller: principal.caller,
             encoding,

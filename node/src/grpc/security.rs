@@ -7,11 +7,11 @@ use hansa_proto::v1::security_server::Security;
 use tonic::{Request, Response, Status};
 
 use super::transport_deadline;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The service `hansa.v1.Security` of a node. The middleware in `gate.rs` authorizes its calls.
 pub(super) struct NodeSecurity {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
 }
 
 #[tonic::async_trait]
@@ -20,53 +20,59 @@ impl Security for NodeSecurity {
         &self,
         request: Request<v1::AccessRequest>,
     ) -> Result<Response<v1::AccessReply>, Status> {
-        self.edge
-            .answer(self.edge.access_rules(request.into_inner()).await)
+        self.service
+            .answer(self.service.access_rules(request.into_inner()).await)
     }
 
     async fn set_access(
         &self,
         request: Request<v1::SetAccessRequest>,
     ) -> Result<Response<v1::AccessReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge
-            .answer(self.edge.set_access(&principal, request.into_inner()).await)
+        let principal = self.service.principal(&request);
+        self.service.answer(
+            self.service
+                .set_access(&principal, request.into_inner())
+                .await,
+        )
     }
 
     async fn residency(
         &self,
         request: Request<v1::ResidencyRequest>,
     ) -> Result<Response<v1::ResidencyReply>, Status> {
-        self.edge
-            .answer(self.edge.statement(request.get_ref().challenge).await)
+        self.service
+            .answer(self.service.statement(request.get_ref().challenge).await)
     }
 
     async fn audit(
         &self,
         request: Request<v1::AuditRequest>,
     ) -> Result<Response<v1::AuditReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge
-            .answer(self.edge.audit_page(&principal, request.into_inner()).await)
+        let principal = self.service.principal(&request);
+        self.service.answer(
+            self.service
+                .audit_page(&principal, request.into_inner())
+                .await,
+        )
     }
 
     async fn keys(
         &self,
         request: Request<v1::KeysRequest>,
     ) -> Result<Response<v1::KeysReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge
-            .answer(self.edge.data_keys(&principal, request.get_ref()).await)
+        let principal = self.service.principal(&request);
+        self.service
+            .answer(self.service.data_keys(&principal, request.get_ref()).await)
     }
 
     async fn erase(
         &self,
         request: Request<v1::EraseRequest>,
     ) -> Result<Response<v1::EraseReply>, Status> {
-        let principal = self.edge.principal(&request);
+        let principal = self.service.principal(&request);
         let within = transport_deadline(request.metadata());
-        self.edge.answer(
-            self.edge
+        self.service.answer(
+            self.service
                 .erase(&principal, request.into_inner(), within)
                 .await,
         )

@@ -7,11 +7,11 @@ use hansa_proto::v1::sites_server::Sites;
 use tonic::{Request, Response, Status};
 
 use crate::access::credentials_of;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The service `hansa.v1.Sites` of a node.
 pub(super) struct NodeSites {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
 }
 
 #[tonic::async_trait]
@@ -21,7 +21,8 @@ impl Sites for NodeSites {
         request: Request<v1::DescribeSiteRequest>,
     ) -> Result<Response<v1::DescribeSiteReply>, Status> {
         let shown = credentials_of(&request);
-        self.edge.answer(self.edge.describe_site(&shown).await)
+        self.service
+            .answer(self.service.describe_site(&shown).await)
     }
 
     async fn download(
@@ -29,17 +30,17 @@ impl Sites for NodeSites {
         request: Request<v1::DownloadRequest>,
     ) -> Result<Response<v1::DownloadReply>, Status> {
         let shown = credentials_of(&request);
-        self.edge
-            .answer(self.edge.serve_download(&shown, request.get_ref()).await)
+        self.service
+            .answer(self.service.serve_download(&shown, request.get_ref()).await)
     }
 
     async fn upload(
         &self,
         request: Request<v1::UploadRequest>,
     ) -> Result<Response<v1::UploadReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge.answer(
-            self.edge
+        let principal = self.service.principal(&request);
+        self.service.answer(
+            self.service
                 .serve_upload(principal, request.into_inner())
                 .await,
         )
@@ -49,15 +50,15 @@ impl Sites for NodeSites {
         &self,
         _: Request<v1::ListSitesRequest>,
     ) -> Result<Response<v1::ListSitesReply>, Status> {
-        self.edge.answer(self.edge.list_sites().await)
+        self.service.answer(self.service.list_sites().await)
     }
 
     async fn reset(
         &self,
         request: Request<v1::ResetSiteRequest>,
     ) -> Result<Response<v1::ResetSiteReply>, Status> {
-        let principal = self.edge.principal(&request);
-        self.edge
-            .answer(self.edge.reset_site(&principal, request.get_ref()).await)
+        let principal = self.service.principal(&request);
+        self.service
+            .answer(self.service.reset_site(&principal, request.get_ref()).await)
     }
 }

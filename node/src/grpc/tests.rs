@@ -99,7 +99,7 @@ impl PeerSender for Nobody {
 
 /// A running node, which stops when it is dropped.
 pub(crate) struct Running {
-    pub(crate) edge: Arc<Edge>,
+    pub(crate) service: Arc<Service>,
     clients: SocketAddr,
     peers: SocketAddr,
     server: tokio::task::JoinHandle<()>,
@@ -192,7 +192,7 @@ async fn run_with_store(
     let handle = driver.handle();
     let kept = dir.path().join("default-levels");
     let defaults = DefaultLevels::open(Arc::clone(&names), kept, || now(&handle));
-    let edge = Edge::new(
+    let service = Service::new(
         Arc::clone(&names),
         node,
         opened.opened,
@@ -204,9 +204,9 @@ async fn run_with_store(
     let (clients, for_clients) = listen().await;
     let (peers, for_peers) = listen().await;
     let (reporter, health) = health::service().await;
-    let routes = client_routes(&edge, health, true).unwrap();
-    let peer_routes = peer_routes(&edge, greeting);
-    let kept = Arc::clone(&edge);
+    let routes = client_routes(&service, health, true).unwrap();
+    let peer_routes = peer_routes(&service, greeting);
+    let kept = Arc::clone(&service);
     let server = tokio::spawn(async move {
         let clients = Server::builder()
             .add_routes(routes)
@@ -219,7 +219,7 @@ async fn run_with_store(
         clients.and(peers).unwrap();
     });
     Running {
-        edge,
+        service,
         clients,
         peers,
         server,
@@ -238,7 +238,7 @@ impl Running {
     async fn expired(&self, request: v1::GetRequest) -> v1::GetReply {
         let absent = async {
             loop {
-                let reply = self.edge.get(request.clone(), None).await.unwrap();
+                let reply = self.service.get(request.clone(), None).await.unwrap();
                 if !reply.found {
                     return reply;
                 }

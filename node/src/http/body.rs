@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use tokio::time::timeout;
 
-use super::gateway::{Gateway, Service, command_named};
+use super::gateway::{Gateway, ServiceName, command_named};
 use super::outgoing::charge_response;
 use crate::access::{Credentials, Principal};
 use crate::driver::{Caller, Charge, RequestMemory};
@@ -28,7 +28,7 @@ use crate::limits::{
     DENIED_LIST_BYTES_MAX, HTTP_BODY_BYTES_MAX, HTTP_DRAIN_BYTES_MAX, HTTP_DRAIN_WITHIN,
     LIST_ALLOWANCE_BYTES, LIST_BYTES_MAX, MEMORY_WAIT_MAX, SMALL_BODY_BYTES_MAX,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::arrival::{Arrival, BodyError, Encoding};
 use crate::service::security::gate::CALLS;
 
@@ -75,21 +75,21 @@ pub(super) async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    let (edge, (head, body)) = (&gateway.edge, request.into_parts());
+    let (service, (head, body)) = (&gateway.service, request.into_parts());
     let shown = Credentials::of(&head.extensions, &head.headers);
     let purpose = match head.method == Method::POST {
         true => purpose,
         false => Purpose::Bodiless,
     };
     let principal = match purpose {
-        Purpose::Bodiless => edge.identify_now(&shown),
-        Purpose::Call | Purpose::TableOperation => edge.identify(&shown).await,
+        Purpose::Bodiless => service.identify_now(&shown),
+        Purpose::Call | Purpose::TableOperation => service.identify(&shown).await,
     };
     let (bytes, memory) = if purpose == Purpose::Bodiless && body.is_end_stream() {
-        (Bytes::new(), edge.memory_without_body(principal.caller))
+        (Bytes::new(), service.memory_without_body(principal.caller))
     } else {
         let mut body = IncomingBody::new(&head, body);
-        match receive(edge, &mut body, &shown, &principal).await {
+        match receive(service, &mut body, &shown, &principal).await {
             Ok((bytes, charge)) => (bytes, RequestMemory::new(charge)),
             Err(failure) => {
                 body.discard().await;
@@ -103,14 +103,14 @@ pub(super) async fn admit(
     if response.status().is_success()
         && !memory.add_reply(response.body().size_hint().lower() as usize)
     {
-        return gateway.answer(Err(edge.out_of_memory()));
+        return gateway.answer(Err(service.out_of_memory()));
     }
-    charge_response(response, edge, &shown, principal.caller, Some(memory))
+    charge_response(response, service, &shown, principal.caller, Some(memory))
 }
 
 /// Checks the credentials, and admits the body.
 async fn receive(
-    edge: &Edge,
+    service: &Service,
     body: &mut IncomingBody,
     shown: &Credentials,
     principal: &Principal,
@@ -123,7 +123,7 @@ async fn receive(
     };
     let encoding = Json { list_bytes_max };
     let admitted = body
-        .admit(edge, shown, principal.caller, encoding, length_max)
+        .admit(service, shown, principal.caller, encoding, length_max)
         .await;
     admitted.map_err(|error| match (error, denial) {
         (BodyError::TooLarge(_) | BodyError::TooManyItems(_), Some(denial)) => denial.into(),
@@ -145,25 +145,25 @@ async fn reject(
     principal: &Principal,
     mut failure: Failure,
 ) -> Response {
-    let edge = &gateway.edge;
+    let service = &gateway.service;
     match purpose {
         Purpose::Call => {
             let path = Path::<(String, String)>::from_request_parts(&mut head, &()).await;
-            let (service, call) = path.map(|it| it.0).unwrap_or_default();
-            match (Service::named(&service), command_named(&call)) {
-                (Some(Service::Kv), Some(command)) => {
-                    failure = edge.reject_undecoded(principal, command, "", failure);
+            let (service_name, call) = path.map(|it| it.0).unwrap_or_default();
+            match (ServiceName::named(&service_name), command_named(&call)) {
+                (Some(ServiceName::Kv), Some(command)) => {
+                    failure = service.reject_undecoded(principal, command, "", failure);
                 }
-                (Some(Service::Admin), _) => {
+                (Some(ServiceName::Admin), _) => {
                     let known = CALLS.iter().find(|it| it.1 == call);
                     let name = known.map_or("unknown", |it| it.1);
-                    edge.count(principal, name, None, failure.reason);
+                    service.count(principal, name, None, failure.reason);
                 }
                 // The call is unknown, or needs no credentials.
-                (Some(Service::Kv), None) | (None, _) => {}
+                (Some(ServiceName::Kv), None) | (None, _) => {}
             }
         }
-        Purpose::TableOperation => edge.count(principal, "authenticate", None, failure.reason),
+        Purpose::TableOperation => service.count(principal, "authenticate", None, failure.reason),
         Purpose::Bodiless => {}
     }
     let mut response = gateway.answer(Err(failure));
@@ -222,14 +222,14 @@ impl IncomingBody {
     /// Reads a body of at most `length_max` bytes at the expense of `caller`. After a failure, call [`IncomingBody::discard`].
     pub(super) async fn admit<E: Encoding<Error = axum::Error>>(
         &mut self,
-        edge: &Edge,
+        service: &Service,
         shown: &Credentials,
         caller: Caller,
         encoding: E,
         length_max: usize,
     ) -> Result<(Bytes, Charge), BodyError<axum::Error>> {
         let arrival = Arrival {
-            edge,
+            service,
             shown,
             caller,
             encoding,

@@ -161,8 +161,8 @@ impl Server {
         shown: &Credentials,
         charge: &mut Option<Charge>,
     ) -> Result<Bytes, Rejection> {
-        let (edge, caller) = (&self.node.0, shown.connection);
-        let admit = incoming.admit(edge, shown, caller, Opaque, ENDPOINT_BODY_BYTES_MAX);
+        let (service, caller) = (&self.node.0, shown.connection);
+        let admit = incoming.admit(service, shown, caller, Opaque, ENDPOINT_BODY_BYTES_MAX);
         let received = timeout(ENDPOINT_BODY_WITHIN, admit).await;
         match received {
             Ok(Ok((bytes, admitted))) => {

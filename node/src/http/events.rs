@@ -137,8 +137,8 @@ async fn read_page(
 ) -> Result<Value, Failure> {
     let context = RequestContext::alone(shown, None);
     let memory = gateway
-        .edge
-        .memory_without_body(gateway.edge.identify_now(shown).caller);
+        .service
+        .memory_without_body(gateway.service.identify_now(shown).caller);
     memory
         .scope(Box::pin(gateway.kv(
             "changes",

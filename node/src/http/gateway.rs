@@ -21,29 +21,29 @@ use crate::failure::Failure;
 use crate::json::{DescriptorError, Messages, Strictness};
 use crate::limits::QUOTED_CHARS_MAX;
 use crate::parsing;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::command::Command;
 use crate::service::request::serve::RequestContext;
 use crate::traces::TRACEPARENT;
 
 /// A node's request handlers, and the descriptors of their messages.
 pub(super) struct Gateway {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
     messages: Messages,
 }
 
 /// The service in the path of a call.
 #[derive(Clone, Copy)]
-pub(super) enum Service {
+pub(super) enum ServiceName {
     Kv,
     Admin,
 }
 
-impl Service {
-    pub(super) fn named(name: &str) -> Option<Service> {
+impl ServiceName {
+    pub(super) fn named(name: &str) -> Option<ServiceName> {
         match name {
-            "kv" => Some(Service::Kv),
-            "admin" => Some(Service::Admin),
+            "kv" => Some(ServiceName::Kv),
+            "admin" => Some(ServiceName::Admin),
             _ => None,
         }
     }
@@ -52,7 +52,7 @@ impl Service {
 /// `POST /v1/kv/CALL` and `POST /v1/admin/CALL`.
 pub(super) async fn call(
     State(gateway): State<Arc<Gateway>>,
-    Path((service, call)): Path<(String, String)>,
+    Path((service_name, call)): Path<(String, String)>,
     extensions: Extensions,
     headers: HeaderMap,
     body: Bytes,
@@ -62,22 +62,22 @@ pub(super) async fn call(
     let parsed = parsing::run(body.len(), move || parse(&body, strictness)).await;
     let request = parsed.unwrap_or_else(|why| Err(Failure::internal(why)));
     let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
-    let served = match (Service::named(&service), request) {
+    let served = match (ServiceName::named(&service_name), request) {
         (_, Err(failure)) => Err(failure),
-        (Some(Service::Kv), Ok(_)) if call == "request_id" => {
-            gateway.edge.new_request_id().map(|id| {
+        (Some(ServiceName::Kv), Ok(_)) if call == "request_id" => {
+            gateway.service.new_request_id().map(|id| {
                 // Send the 64-bit numbers as strings, because JavaScript would round them.
                 let (session, issued_hlc) = (id.session.to_string(), id.issued_hlc.to_string());
                 json!({"session": session, "seq": id.seq, "issued_hlc": issued_hlc})
             })
         }
-        (Some(Service::Kv), Ok(request)) => {
+        (Some(ServiceName::Kv), Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
             let context = RequestContext::alone(&shown, traced);
             gateway.kv(&call, request, context).await
         }
-        (Some(Service::Admin), Ok(request)) => gateway.admin(&call, request, &shown).await,
-        (None, Ok(_)) => Err(unknown(&service)),
+        (Some(ServiceName::Admin), Ok(request)) => gateway.admin(&call, request, &shown).await,
+        (None, Ok(_)) => Err(unknown(&service_name)),
     };
     let mut response = gateway.answer(served);
     if is_widened {
@@ -97,7 +97,7 @@ pub(super) async fn table_operation(
 ) -> Response {
     let shown = Credentials::of(&extensions, &headers);
     match gateway
-        .edge
+        .service
         .serve_table_operation(&shown, operation, body)
         .await
     {
@@ -119,13 +119,13 @@ fn has_missing_key(request: &Value) -> bool {
 
 /// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
 pub(crate) async fn metrics_gate(
-    State(edge): State<Arc<Edge>>,
+    State(service): State<Arc<Service>>,
     request: Request,
     next: Next,
 ) -> Response {
-    if request.uri().path() != "/healthz" && edge.has_rules() {
+    if request.uri().path() != "/healthz" && service.has_rules() {
         let shown = Credentials::of(request.extensions(), request.headers());
-        if let Err(failure) = edge.admit(&shown, "metrics").await {
+        if let Err(failure) = service.admit(&shown, "metrics").await {
             let (status, headers) = head_of(&failure);
             return (
                 status,
@@ -199,9 +199,9 @@ fn unknown(call: &str) -> Failure {
 }
 
 impl Gateway {
-    pub(super) fn new(edge: Arc<Edge>) -> Result<Gateway, DescriptorError> {
+    pub(super) fn new(service: Arc<Service>) -> Result<Gateway, DescriptorError> {
         let messages = Messages::new()?;
-        Ok(Gateway { edge, messages })
+        Ok(Gateway { service, messages })
     }
 
     pub(super) async fn kv(
@@ -236,7 +236,7 @@ impl Gateway {
         }
         let reply = v1::PipeReply {
             id: 0,
-            body: Some(self.edge.serve(body, context).await?),
+            body: Some(self.service.serve(body, context).await?),
         };
         let mut reply = self.write("PipeReply", &reply)?;
         Ok(reply[call].take())
@@ -248,26 +248,26 @@ impl Gateway {
         request: Value,
         shown: &Credentials,
     ) -> Result<Value, Failure> {
-        let principal = self.edge.admit(shown, call).await?;
+        let principal = self.service.admit(shown, call).await?;
         let wrong = |why: String| Failure::invalid("", why);
         match call {
-            "status" => self.write("StatusReply", &self.edge.status_reply(&shown.who)),
+            "status" => self.write("StatusReply", &self.service.status_reply(&shown.who)),
             "check" => {
                 // Other fields of the body are ignored, as they were before the request had any.
                 let request = v1::CheckRequest {
                     details: request["details"] == true,
                     barriers: request["barriers"] == true,
                 };
-                let reply = self.edge.check_reply(&shown.who, request).await?;
+                let reply = self.service.check_reply(&shown.who, request).await?;
                 self.write("CheckReply", &reply)
             }
-            "topology" => self.write("TopologyReply", &self.edge.topology_reply()),
-            "hot_keys" => self.write("HotKeysReply", &self.edge.hot_keys_reply(&principal)),
-            "sites" => self.write("ListSitesReply", &self.edge.list_sites().await?),
+            "topology" => self.write("TopologyReply", &self.service.topology_reply()),
+            "hot_keys" => self.write("HotKeysReply", &self.service.hot_keys_reply(&principal)),
+            "sites" => self.write("ListSitesReply", &self.service.list_sites().await?),
             "reset_site" => {
                 let parsed = self.messages.read("ResetSiteRequest", request);
                 let reply = self
-                    .edge
+                    .service
                     .reset_site(&principal, &parsed.map_err(wrong)?)
                     .await?;
                 self.write("ResetSiteReply", &reply)
@@ -275,7 +275,7 @@ impl Gateway {
             "repair" => {
                 let parsed = self.messages.read("RepairRequest", request);
                 let reply = self
-                    .edge
+                    .service
                     .repair(&principal, &parsed.map_err(wrong)?)
                     .await?;
                 self.write("RepairReply", &reply)
@@ -283,7 +283,7 @@ impl Gateway {
             "conflicts" => {
                 let parsed = self.messages.read("ConflictsRequest", request);
                 let reply = self
-                    .edge
+                    .service
                     .conflicts(&principal, parsed.map_err(wrong)?)
                     .await?;
                 self.write("ConflictsReply", &reply)
@@ -291,7 +291,7 @@ impl Gateway {
             "apply_topology" => {
                 let parsed = self.messages.read("ApplyTopologyRequest", request);
                 let reply = self
-                    .edge
+                    .service
                     .apply_topology(&principal, &parsed.map_err(wrong)?)
                     .await?;
                 self.write("ApplyTopologyReply", &reply)
@@ -309,7 +309,7 @@ impl Gateway {
     /// Counts the rejection of a client request that arrived on a connection reserved for `/metrics` and `/healthz` (`probes.rs`), and
     /// returns the error for that request.
     pub(super) fn too_many_connections(&self) -> Failure {
-        self.edge.metrics.connection_refused("metrics");
+        self.service.metrics.connection_refused("metrics");
         Failure::rejected(
             Reason::Overloaded,
             "this node has reached its limit of HTTP connections; retry later or use another node",
@@ -318,7 +318,7 @@ impl Gateway {
 
     /// Converts a failure to JSON.
     pub(super) fn refusal(&self, failure: Failure) -> Value {
-        let error = self.messages.write("Error", &self.edge.error(failure));
+        let error = self.messages.write("Error", &self.service.error(failure));
         error.unwrap_or_else(|why| json!({"reason": "INTERNAL", "message": why}))
     }
 

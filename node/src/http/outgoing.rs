@@ -11,12 +11,12 @@ use http_body::{Frame, SizeHint};
 
 use crate::access::Credentials;
 use crate::driver::{Budget, BudgetPart, Caller, Charge, RequestMemory, Transfer, Transfers};
-use crate::service::Edge;
+use crate::service::Service;
 
 /// Charges each chunk of a response to `caller`. The request's own `memory` is kept until the first chunk has been encoded.
 pub(crate) fn charge_response(
     response: Response,
-    edge: &Edge,
+    service: &Service,
     shown: &Credentials,
     caller: Caller,
     memory: Option<Arc<RequestMemory>>,
@@ -24,7 +24,7 @@ pub(crate) fn charge_response(
     response.map(|body| {
         Body::new(ChargedBody {
             body,
-            budget: Arc::clone(edge.budget()),
+            budget: Arc::clone(service.budget()),
             caller,
             transfers: Arc::clone(&shown.transfers),
             memory,

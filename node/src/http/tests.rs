@@ -26,7 +26,7 @@ const SUITE: &str = concat!(
 
 /// Serves a node's HTTP routes until the test's runtime ends.
 async fn serve(node: &Running) -> SocketAddr {
-    serve_routes(routes(&node.edge).unwrap()).await
+    serve_routes(routes(&node.service).unwrap()).await
 }
 
 async fn serve_routes(routes: Router) -> SocketAddr {
@@ -215,7 +215,7 @@ async fn conformance_suite_passes_over_grpc() {
 #[tokio::test]
 async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(crate::format::CURRENT);
+    node.service.driver.format(crate::format::CURRENT);
     let address = serve(&node).await;
     for (path, body, expected, reason) in [
         (
@@ -288,7 +288,7 @@ async fn errors_have_an_http_status_and_the_same_reason_as_over_grpc() {
 #[tokio::test]
 async fn errors_in_the_json_of_a_transaction_name_the_item_and_the_member() {
     let node = run(TOPOLOGY).await;
-    node.edge.driver.format(crate::format::CURRENT);
+    node.service.driver.format(crate::format::CURRENT);
     let address = serve(&node).await;
     let hex_etag = format!(r#""etag":"{}""#, "0a".repeat(28));
     for (members, expected) in [
@@ -528,7 +528,7 @@ async fn event_stream_resumes_after_the_last_event_id_and_reports_why_it_ends() 
             .0,
         400
     );
-    node.edge.begin_to_stop();
+    node.service.begin_to_stop();
     let refused = events(address, path, id, "SHUTTING_DOWN").await;
     assert!(
         refused.contains(" 200 ") && refused.contains("event: refused"),
@@ -591,7 +591,7 @@ async fn event_stream_reports_every_error_to_a_browser_as_an_event() {
         assert_contains(&response, &[error, r#""permanent":true"#]);
         assert_contains(&exchange(address, request, &[host]).await, &[status, error]);
     }
-    node.edge.begin_to_stop();
+    node.service.begin_to_stop();
     let response = exchange(
         address,
         "GET /v1/changes/profiles",
@@ -609,7 +609,7 @@ async fn guard_sends_cors_headers_only_to_an_allowed_origin() {
         allowed_origins: vec!["https://shop.example".to_owned()],
         ..HttpSettings::default()
     };
-    let address = serve_routes(routes_with(&node.edge, &allowed).unwrap()).await;
+    let address = serve_routes(routes_with(&node.service, &allowed).unwrap()).await;
     let wanted = "access-control-request-headers: content-type";
     for (request, expected) in [
         (
@@ -636,7 +636,7 @@ async fn guard_sends_cors_headers_only_to_an_allowed_origin() {
 #[tokio::test]
 async fn guard_rejects_clients_on_a_connection_that_is_reserved_for_probes() {
     let node = run(TOPOLOGY).await;
-    let reserved = routes(&node.edge)
+    let reserved = routes(&node.service)
         .unwrap()
         .layer(axum::Extension(probes::Reserved));
     let address = serve_routes(reserved).await;
@@ -722,7 +722,7 @@ async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
 
     let mut nobody = crate::access::rules::Rules::default();
     nobody.version = 1;
-    node.edge.access().take(&nobody).unwrap();
+    node.service.access().take(&nobody).unwrap();
     for path in [
         "/v1/kv/batch_write",
         "/v1/kv/query",
@@ -733,13 +733,13 @@ async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
     }
     // A small request is parsed, so that its rejection is counted in its keyspace.
     let keyspace = node
-        .edge
+        .service
         .names()
         .keyspace_name(hansa_consistency::key::KeyspaceId(0))
         .to_owned();
     let get = json!({"keyspace": keyspace, "key": "k"}).to_string();
     assert_eq!(ask(address, "POST", "/v1/kv/get", &get).await.0, 401);
-    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let text = node.service.metrics.encode().unwrap().to_lowercase();
     let labels = [keyspace.as_str(), "get", "unauthenticated"].map(|it| format!("\"{it}\""));
     assert!(
         text.lines()
@@ -748,7 +748,7 @@ async fn body_is_not_parsed_with_too_many_items_or_without_credentials() {
     );
     // A rejected body is counted under the call that the router has decoded from the path.
     assert_eq!(ask(address, "POST", "/v1/kv/cl%65ar", &many).await.0, 401);
-    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let text = node.service.metrics.encode().unwrap().to_lowercase();
     let is_counted =
         |line: &str| line.contains("\"clear\"") && line.contains("\"unauthenticated\"");
     assert!(text.lines().any(is_counted), "{text}");
@@ -768,7 +768,7 @@ async fn full_budget_rejects_a_large_body_and_serves_a_small_one() {
         crate::limits::BUDGET_PART_BYTES,
     );
     let _held = node
-        .edge
+        .service
         .budget()
         .force(part, crate::driver::Caller::fresh(), bytes);
     let large = format!("{{{}}}", " ".repeat(100_000));

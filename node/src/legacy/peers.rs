@@ -9,12 +9,12 @@ use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
 use crate::peers::{Dialler, Outboxes, Peers};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::{LiveNames, Names};
 
 /// The arguments of [`Peers::start`] that follow the runtime.
 ///
-/// * `(settings, certs), outboxes, driver, greeting, edge` starts links that follow the node's topology as it changes.
+/// * `(settings, certs), outboxes, driver, greeting, service` starts links that follow the node's topology as it changes.
 /// * `settings, names, outboxes, driver, greeting` starts links without TLS for a fixed topology.
 pub trait StartArguments {
     /// Starts the links. Call [`Peers::start`] instead of this method.
@@ -27,11 +27,11 @@ impl StartArguments
         Arc<Outboxes>,
         &DriverHandle,
         &Arc<Greeting>,
-        &Arc<Edge>,
+        &Arc<Service>,
     )
 {
     fn start(self, runtime: &Handle) -> Peers {
-        let ((settings, certs), outboxes, driver, greeting, edge) = self;
+        let ((settings, certs), outboxes, driver, greeting, service) = self;
         let dialler = Dialler {
             addresses: settings.dial.clone(),
             file: settings.topology.clone(),
@@ -39,8 +39,8 @@ impl StartArguments
             outboxes,
             driver: driver.clone(),
             greeting: Arc::clone(greeting),
-            names: edge.live_names().clone(),
-            edge: Some(Arc::clone(edge)),
+            names: service.live_names().clone(),
+            service: Some(Arc::clone(service)),
         };
         dialler.start(runtime)
     }
@@ -65,7 +65,7 @@ impl StartArguments
             driver: driver.clone(),
             greeting: Arc::clone(greeting),
             names: LiveNames::new(Arc::clone(names)),
-            edge: None,
+            service: None,
         };
         dialler.start(runtime)
     }

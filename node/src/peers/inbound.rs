@@ -37,7 +37,7 @@ use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::ReportParts;
 use crate::settings::{Names, Protections};
 use crate::wire::{decode_envelope, encode_changes_error, unpack};
@@ -254,7 +254,7 @@ impl RejectionLog {
 
 /// The service `hansa.v1.Peer`.
 pub(crate) struct PeerService {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     greeting: Arc<Greeting>,
     refusals: RejectionLog,
 }
@@ -262,10 +262,10 @@ pub(crate) struct PeerService {
 impl PeerService {
     /// Returns the caller's node number if the caller is a member of this cluster, and is the node that it claims to be.
     fn admit(&self, shown: Credentials, cluster_id: &str, node: &str) -> Option<NodeId> {
-        let names = self.edge.names();
+        let names = self.service.names();
         let (shown, node) = (shown.current(&names), names.node(node)?);
         let is_member = cluster_id == names.cluster_id() && names.takes_part(node);
-        (is_member && may_speak_as(&shown.who, node) && !self.edge.access().denies(&shown))
+        (is_member && may_speak_as(&shown.who, node) && !self.service.access().denies(&shown))
             .then_some(node)
     }
 
@@ -276,7 +276,7 @@ impl PeerService {
         names: &Names,
         name: &str,
     ) -> Result<(), HelloError> {
-        if self.edge.access().denies(shown) {
+        if self.service.access().denies(shown) {
             return Err(HelloError::Denied(name.to_owned()));
         }
         let is_proved = match names.node(name) {
@@ -290,9 +290,9 @@ impl PeerService {
         }
     }
 
-    pub(crate) fn new(edge: Arc<Edge>, greeting: Arc<Greeting>) -> PeerService {
+    pub(crate) fn new(service: Arc<Service>, greeting: Arc<Greeting>) -> PeerService {
         PeerService {
-            edge,
+            service,
             greeting,
             refusals: RejectionLog::default(),
         }
@@ -300,7 +300,7 @@ impl PeerService {
 
     /// Builds the error for a rejected handshake, and logs it at a limited rate.
     fn refuse(&self, hello: &PeerHello, error: &HelloError) -> Status {
-        let peer = self.edge.names().node(&hello.node);
+        let peer = self.service.names().node(&hello.node);
         if let Some(unlogged) = self.refusals.refused(peer, Instant::now()) {
             tracing::warn!(peer = hello.node, why = %error, unlogged, "rejected a connection from a peer");
         }
@@ -310,7 +310,7 @@ impl PeerService {
 
 /// One accepted link.
 struct Inbound {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     greeting: Arc<Greeting>,
     shown: Credentials,
     peer: NodeId,
@@ -323,7 +323,7 @@ impl Inbound {
     /// The frames that this node sends after its handshake. Polling the returned stream also reads the peer's frames, so both
     /// directions end together and no separate task is needed.
     fn replies(self) -> impl Stream<Item = Result<PeerFrame, Status>> + Send {
-        let signal = self.edge.incoming_links().register();
+        let signal = self.service.incoming_links().register();
         let open = Some((Box::pin(self.drain()), signal));
         stream::unfold(open, |open| async move {
             let (mut reading, mut signal) = open?;
@@ -338,18 +338,18 @@ impl Inbound {
 
     /// Passes messages to the driver until the link ends. Returns the error to send to the peer, if any.
     async fn drain(mut self) -> Option<Status> {
-        let names = self.edge.names();
+        let names = self.service.names();
         loop {
             let frame = match self.frames.message().await {
                 Ok(Some(frame)) => frame,
                 // The peer closed the link, or is gone.
                 Ok(None) | Err(_) => return None,
             };
-            if self.edge.names().holder(self.peer) > names.holder(self.peer) {
+            if self.service.names().holder(self.peer) > names.holder(self.peer) {
                 // The peer was removed, and a new node has its number.
                 return None;
             }
-            if self.edge.access().denies(&self.shown) {
+            if self.service.access().denies(&self.shown) {
                 return Some(refused_peer(
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
@@ -363,7 +363,7 @@ impl Inbound {
                     self.receive(envelope, Some(it.difference), None).await
                 }
                 Some(Body::Trips(trips)) => {
-                    self.edge.trips().heard(self.peer, trips.trips);
+                    self.service.trips().heard(self.peer, trips.trips);
                     Ok(())
                 }
                 // One of the two nodes has left the cluster, so close the link. The peer reconnects, and learns of the removal from the
@@ -371,10 +371,10 @@ impl Inbound {
                 Some(Body::Known(_)) if !self.both_take_part() => return None,
                 Some(Body::Known(known)) => {
                     if known.access_version > 0 {
-                        self.edge.access().note_rules_exist();
+                        self.service.access().note_rules_exist();
                     }
                     self.greeting.peer_writes(known.format_version);
-                    self.edge.heard().said(self.peer, known);
+                    self.service.heard().said(self.peer, known);
                     Ok(())
                 }
                 // Ignore other frames, which may come from a newer version.
@@ -393,8 +393,8 @@ impl Inbound {
     }
 
     fn both_take_part(&self) -> bool {
-        let names = self.edge.names();
-        names.takes_part(self.peer) && names.takes_part(self.edge.node)
+        let names = self.service.names();
+        names.takes_part(self.peer) && names.takes_part(self.service.node)
     }
 
     fn check_sender(&self, envelope: &Envelope) -> Result<(), Status> {
@@ -418,9 +418,9 @@ impl Inbound {
             let kind = envelope.message.name();
             self.traffic.count(kind, std::mem::take(&mut uncounted));
         }
-        let border = self.edge.border();
+        let border = self.service.border();
         envelopes.retain(|it| border.pass(self.peer, &it.message).is_some());
-        self.edge.driver.deliver_all(envelopes, bytes).await;
+        self.service.driver.deliver_all(envelopes, bytes).await;
         Ok(())
     }
 
@@ -450,12 +450,12 @@ impl Inbound {
         self.traffic
             .count(envelope.message.name(), packed_bytes.unwrap_or(bytes));
         if self
-            .edge
+            .service
             .border()
             .pass(self.peer, &envelope.message)
             .is_some()
         {
-            self.edge.driver.deliver(envelope, bytes).await;
+            self.service.driver.deliver(envelope, bytes).await;
         }
         Ok(())
     }
@@ -469,15 +469,19 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::PeerChangesRequest>,
     ) -> Result<Response<v1::PeerChangesReply>, Status> {
-        let (shown, share, edge) = (credentials_of(&request), request.into_inner(), &self.edge);
+        let (shown, share, service) = (
+            credentials_of(&request),
+            request.into_inner(),
+            &self.service,
+        );
         let peer = self.admit(shown, &share.cluster_id, &share.node);
-        let names = edge.names();
+        let names = service.names();
         let keyspace = share
             .request
             .as_ref()
             .and_then(|it| names.keyspace(&it.keyspace));
         let may_receive = |region| {
-            region == edge.region()
+            region == service.region()
                 || keyspace.is_some_and(|it| crate::residency::permits(&names, it.0, region))
         };
         if !peer.is_some_and(|it| may_receive(names.region_of(it))) {
@@ -485,15 +489,15 @@ impl Peer for PeerService {
                 "only nodes of this cluster may request changes on the peer port, and only within the keyspace's residency",
             ));
         }
-        let reply = match edge.read_share(share).await {
+        let reply = match service.read_share(share).await {
             Ok(served) => v1::PeerChangesReply {
                 outcome: Some(Outcome::Page(served.into_wire())),
                 ..v1::PeerChangesReply::default()
             },
-            Err(failure) => encode_changes_error(failure, edge.hlc()),
+            Err(failure) => encode_changes_error(failure, service.hlc()),
         };
         if let Some(((id, ..), peer)) = keyspace.zip(peer) {
-            edge.border().count_sent(id, peer, reply.encoded_len());
+            service.border().count_sent(id, peer, reply.encoded_len());
         }
         Ok(Response::new(reply))
     }
@@ -509,9 +513,9 @@ impl Peer for PeerService {
             ));
         };
         let parts = ReportParts::with_all_barriers(caller.all_barriers);
-        let report = self.edge.report(Who::Node(peer), parts).await;
-        let mut report = report.map_err(|it| self.edge.refusal(it))?;
-        report.files = caller.check_files.then(|| self.edge.file_check());
+        let report = self.service.report(Who::Node(peer), parts).await;
+        let mut report = report.map_err(|it| self.service.refusal(it))?;
+        report.files = caller.check_files.then(|| self.service.file_check());
         Ok(Response::new(report))
     }
 
@@ -531,7 +535,7 @@ impl Peer for PeerService {
             keyspace: KeyspaceId(keyspace),
             number: page.index,
         };
-        let reply = self.edge.verify_index_page(index, page).await;
+        let reply = self.service.verify_index_page(index, page).await;
         Ok(Response::new(reply))
     }
 
@@ -554,7 +558,7 @@ impl Peer for PeerService {
             .map(|it| u16::try_from(*it).map(KeyspaceId))
             .collect();
         let keyspaces = keyspaces.map_err(|_| garbled_peer("a keyspace number is out of range"))?;
-        let busy = self.edge.quiesce(&keyspaces).await;
+        let busy = self.service.quiesce(&keyspaces).await;
         Ok(Response::new(v1::PeerQuiesceReply { busy }))
     }
 
@@ -570,15 +574,16 @@ impl Peer for PeerService {
         let Some(Body::Hello(hello)) = first.and_then(|frame| frame.body) else {
             return Err(refused_peer("the peer's first frame is not a handshake"));
         };
-        let (names, me) = (&self.edge.names(), self.edge.node);
+        let (names, me) = (&self.service.names(), self.service.node);
         let shown = shown.current(names);
         let identity = self.authenticate(&shown, names, &hello.node);
-        let peer = check_hello(names, me, &hello).and_then(|peer| match self.edge.is_joining() {
-            true => Err(HelloError::OtherLayout),
-            false => Ok(peer),
-        });
+        let peer =
+            check_hello(names, me, &hello).and_then(|peer| match self.service.is_joining() {
+                true => Err(HelloError::OtherLayout),
+                false => Ok(peer),
+            });
         let conflicts = peer == Err(HelloError::OtherLayout) && names.node(&hello.node).is_some();
-        if identity.is_ok() && self.edge.offer(&hello.configuration, conflicts) {
+        if identity.is_ok() && self.service.offer(&hello.configuration, conflicts) {
             return Err(refused_peer(
                 "the node has lost its data, and is restarting with the cluster's configuration",
             ));
@@ -586,7 +591,7 @@ impl Peer for PeerService {
         let peer = peer.and_then(|peer| identity.map(|()| peer));
         let peer = peer.map_err(|error| self.refuse(&hello, &error))?;
         self.refusals.accepted(peer);
-        self.edge.heard().greeted(peer);
+        self.service.heard().greeted(peer);
         if names.takes_part(peer) {
             self.greeting.heard(peer, &hello);
         }
@@ -599,12 +604,12 @@ impl Peer for PeerService {
             body: Some(Body::Hello(self.greeting.hello())),
         };
         let inbound = Inbound {
-            edge: Arc::clone(&self.edge),
+            service: Arc::clone(&self.service),
             greeting: Arc::clone(&self.greeting),
             shown,
             peer,
             frames,
-            traffic: self.edge.metrics.traffic(peer, Direction::Received),
+            traffic: self.service.metrics.traffic(peer, Direction::Received),
             request_ids: RequestIdDecoder::default(),
         };
         let link = stream::once(async move { Ok(greeting) }).chain(inbound.replies());

@@ -29,7 +29,7 @@ use crate::limits::{
     MESSAGE_BYTES_MAX, RECONNECT_PAUSE_MAX, STREAM_WINDOW_BYTES,
 };
 use crate::metrics::{Direction, Metrics};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::LiveNames;
 
 /// The first pause after a link broke.
@@ -52,7 +52,7 @@ pub(super) struct Link {
     pub(super) outbox: Arc<Outbox>,
     pub(super) names: LiveNames,
     /// The node's request handlers, or `None` if the links were started without them.
-    pub(super) edge: Option<Arc<Edge>>,
+    pub(super) service: Option<Arc<Service>>,
     pub(super) driver: DriverHandle,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -164,8 +164,8 @@ impl Link {
 
     /// Lets the node's services call the peer over this link's connection, or withdraws that connection.
     fn share_channel(&self, channel: Option<Channel>) {
-        if let Some(edge) = &self.edge {
-            edge.neighbours().set(self.peer, channel);
+        if let Some(service) = &self.service {
+            service.neighbours().set(self.peer, channel);
         }
     }
 
@@ -244,8 +244,8 @@ impl Link {
 
     async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, LinkError> {
         let number = self.outbox.open();
-        if let Some(edge) = &self.edge {
-            let known = peer_frame::Body::Known(edge.known());
+        if let Some(service) = &self.service {
+            let known = peer_frame::Body::Known(service.known());
             self.outbox.push(Parcel::of("known", known));
         }
         let greet = async {
@@ -269,10 +269,13 @@ impl Link {
         let checked = check_hello(&names, self.me, theirs);
         // The peer's configuration may say that a node with this node's name has left the cluster, and that a new node has joined under
         // the same name. If this node has data, it is the node that left, so it adopts that configuration here and learns of its removal.
-        // If it has no data, it is the new node, and instead restarts with that configuration (`Edge::offer`).
+        // If it has no data, it is the new node, and instead restarts with that configuration (`Service::offer`).
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
-            && !self.edge.as_ref().is_some_and(|edge| edge.is_unused())
+            && !self
+                .service
+                .as_ref()
+                .is_some_and(|service| service.is_unused())
             && let Some(configuration) = has_left(self.me, theirs)
         {
             self.driver.configured(configuration);

@@ -12,16 +12,16 @@ use super::Outboxes;
 use super::outbox::Parcel;
 use crate::driver::DriverHandle;
 use crate::limits::TRIPS_INTERVAL;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// Sends a report to all peers periodically, until the future is dropped.
-pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, edge: Arc<Edge>) {
+pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, service: Arc<Service>) {
     loop {
         sleep(TRIPS_INTERVAL).await;
         let trips = PeerTrips {
             trips: measured(&driver.status()),
         };
-        let (known, names) = (edge.known(), edge.names());
+        let (known, names) = (service.known(), service.names());
         for (peer, outbox) in outboxes.boxes.borrow().iter() {
             // Skip the peer if it or this node has left the cluster. After a rolled-back rebalancing, their link stays open briefly to
             // carry the last replies, and a `known` frame would make the receiver close the link early (`inbound.rs`).

@@ -33,7 +33,7 @@ use crate::limits::{
     STREAMS_PER_PEER_MAX,
 };
 use crate::metrics::{self, Metrics};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::request::endpoint::LocalNode;
 use crate::settings::HttpSettings;
 use crate::unstable::Settings;
@@ -79,7 +79,7 @@ pub(super) struct Rpc {
 
 /// The gRPC health status, and the task that updates it.
 pub(super) struct Health {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     reporter: Arc<Reporter>,
     keeping: JoinSet<()>,
 }
@@ -87,7 +87,7 @@ pub(super) struct Health {
 impl Health {
     /// Reports `NOT_SERVING` from now on.
     pub(super) async fn stop(mut self) {
-        self.edge.begin_to_stop();
+        self.service.begin_to_stop();
         self.keeping.shutdown().await;
         self.reporter.stop().await;
     }
@@ -97,11 +97,11 @@ impl Health {
 fn pages(
     settings: &Settings,
     allowed: &HttpSettings,
-    edge: &Arc<Edge>,
+    service: &Arc<Service>,
 ) -> Result<Router, ServeError> {
     let shown = |it: SocketAddr| settings.console.is_served_on(it.ip());
     match settings.metrics_listen.is_some_and(shown) {
-        true => http::routes_with(edge, allowed).map_err(undescribed),
+        true => http::routes_with(service, allowed).map_err(undescribed),
         false => Ok(Router::new()),
     }
 }
@@ -156,7 +156,7 @@ impl Rpc {
     pub(super) async fn serve(
         &mut self,
         listeners: Listeners,
-        edge: &Arc<Edge>,
+        service: &Arc<Service>,
         greeting: Arc<Greeting>,
         metrics: Arc<Metrics>,
         settings: &Settings,
@@ -164,8 +164,8 @@ impl Rpc {
         certs: Option<&Arc<Certs>>,
     ) -> Result<Health, ServeError> {
         let (reporter, health) = health::service().await;
-        let clients = client_routes(edge, health, settings.reflection).map_err(undescribed)?;
-        let peers = peer_routes(edge, greeting);
+        let clients = client_routes(service, health, settings.reflection).map_err(undescribed)?;
+        let peers = peer_routes(service, greeting);
         let room = self.room;
         let bounded = |listener, name, room, shown| {
             let _on = self.handle.enter();
@@ -187,7 +187,7 @@ impl Rpc {
                 bounded(listener, "clients", 0, Shown::IfAny)?.sharing_slots_of(&for_clients);
             let routes = {
                 let _on = self.handle.enter();
-                http::endpoint::routes(start, LocalNode(Arc::clone(edge)), allowed)
+                http::endpoint::routes(start, LocalNode(Arc::clone(service)), allowed)
             };
             self.serve_http(listener, routes, "DynamoDB");
         }
@@ -199,14 +199,14 @@ impl Rpc {
             keeping.spawn_on(keeper, &self.handle);
         }
         if let Some(listener) = for_metrics {
-            let pages = pages(settings, allowed, edge)?;
-            self.show(listener.with_reserve(), metrics, pages, Arc::clone(edge));
+            let pages = pages(settings, allowed, service)?;
+            self.show(listener.with_reserve(), metrics, pages, Arc::clone(service));
         }
         let reporter = Arc::new(reporter);
-        let (keeper, kept) = (Arc::clone(&reporter), Arc::clone(edge));
+        let (keeper, kept) = (Arc::clone(&reporter), Arc::clone(service));
         keeping.spawn_on(async move { keeper.keep(kept).await }, &self.handle);
         Ok(Health {
-            edge: Arc::clone(edge),
+            service: Arc::clone(service),
             reporter,
             keeping,
         })
@@ -236,9 +236,17 @@ impl Rpc {
     }
 
     /// Serves metrics and other pages over HTTP.
-    fn show(&mut self, listener: Bounded, metrics: Arc<Metrics>, pages: Router, edge: Arc<Edge>) {
-        let gate = from_fn_with_state(Arc::clone(&edge), http::metrics_gate);
-        let pages = metrics::pages(metrics, edge).route_layer(gate).merge(pages);
+    fn show(
+        &mut self,
+        listener: Bounded,
+        metrics: Arc<Metrics>,
+        pages: Router,
+        service: Arc<Service>,
+    ) {
+        let gate = from_fn_with_state(Arc::clone(&service), http::metrics_gate);
+        let pages = metrics::pages(metrics, service)
+            .route_layer(gate)
+            .merge(pages);
         self.serve_http(
             listener,
             pages.layer(from_fn(probes::connection)),

@@ -47,7 +47,7 @@ use tokio::sync::{Mutex, Semaphore};
 use self::healing::HealingWait;
 use self::health::DriverWatchdog;
 use self::trips::Trips;
-use super::Edge;
+use super::Service;
 use super::base::reports::standing;
 use crate::access::{Principal, Who};
 use crate::driver::{Condition, DriverHandle};
@@ -59,7 +59,7 @@ use crate::settings::{
 };
 use crate::wire;
 
-/// The part of an [`Edge`] that serves operators.
+/// The part of a [`Service`] that serves operators.
 pub(super) struct AdminState {
     watchdog: DriverWatchdog,
     /// Held while a digest is computed, so that only one runs at a time.
@@ -82,7 +82,7 @@ impl AdminState {
     }
 }
 
-impl Edge {
+impl Service {
     pub(crate) fn trips(&self) -> &Trips {
         &self.admin.trips
     }

@@ -25,7 +25,7 @@ use hansa_consistency::key::{KeyspaceId, ShardId};
 
 use self::neighbours::Neighbours;
 use self::reports::PeerReports;
-use super::Edge;
+use super::Service;
 use crate::defaults::DefaultLevels;
 use crate::driver::Budget;
 use crate::failure::Failure;
@@ -35,7 +35,7 @@ use crate::maintenance::{Compactions, ErasureRequests};
 use crate::metrics::Metrics;
 use crate::wire::{self, Target};
 
-/// The part of an [`Edge`] that all features share.
+/// The part of a [`Service`] that all features share.
 pub(super) struct BaseState {
     /// Each keyspace's default consistency level, for requests that do not specify a level.
     defaults: DefaultLevels,
@@ -68,7 +68,7 @@ impl BaseState {
     }
 }
 
-impl Edge {
+impl Service {
     pub(crate) fn default_levels(&self) -> &DefaultLevels {
         &self.base.defaults
     }

@@ -34,14 +34,14 @@ use super::sites::messages::Convert as _;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Credentials, Denial, Principal};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::parts::part_for;
 use crate::wire::{self, Target};
 
 /// How often each node refreshes the metrics and the reports of the sites.
 const METRICS_EVERY: Duration = Duration::from_secs(15);
 
-impl Edge {
+impl Service {
     /// Serves `Sites.Describe`.
     pub(crate) async fn describe_site(
         &self,
@@ -161,7 +161,7 @@ impl Edge {
 
     /// Serves `Sites.Reset`.
     pub(crate) async fn reset_site(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         user: &Principal,
         request: &v1::ResetSiteRequest,
     ) -> Result<v1::ResetSiteReply, Failure> {
@@ -176,7 +176,7 @@ impl Edge {
             return Err(Failure::invalid("name", message));
         }
         let register = RecordRegister {
-            edge: Arc::clone(self),
+            service: Arc::clone(self),
             name: name.clone(),
             deadline: self.after(wire::budget(0, None)?),
         };

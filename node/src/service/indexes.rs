@@ -48,13 +48,13 @@ use self::unique::UniqueState;
 pub(super) use self::unique::checked_row;
 use self::verify::Cursors;
 use self::withheld::WithheldState;
-use super::Edge;
+use super::Service;
 use super::proposals::undecided;
 use crate::access::Principal;
 use crate::failure::Failure;
 use crate::wire;
 
-/// The part of an [`Edge`] that knows the indexes.
+/// The part of a [`Service`] that knows the indexes.
 #[derive(Default)]
 pub(super) struct IndexState {
     applied: RwLock<Arc<AppliedCatalog>>,
@@ -77,7 +77,7 @@ struct AppliedCatalog {
     unique: BTreeMap<KeyspaceId, Vec<UniqueIndex>>,
 }
 
-impl Edge {
+impl Service {
     fn applied_catalog(&self) -> Arc<AppliedCatalog> {
         // Poisoning is harmless: the value is only ever replaced as a whole.
         let applied = self.indexes.applied.read();
@@ -143,7 +143,7 @@ impl Edge {
 
     /// Serves `Kv.Indexes`. The caller has checked the permissions.
     pub(crate) async fn indexes(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::IndexesRequest,
         within: Option<Duration>,
@@ -206,7 +206,7 @@ impl Edge {
 
     /// Returns whether the index is new, has gained an option, or its check for duplicates has started again.
     async fn create_index(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::IndexesRequest,
         spec: &v1::IndexSpec,
@@ -245,7 +245,7 @@ impl Edge {
 
     /// Returns whether the index existed.
     async fn drop_index(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::IndexesRequest,
         deadline: Instant,

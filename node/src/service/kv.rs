@@ -1,7 +1,7 @@
 //! Handlers for reads and writes: get, put, delete, compare-and-set, update, atomic writes and batches.
 //!
 //! A handler receives a request that `service/request/serve.rs` has already authorized. It resolves the keyspace's name
-//! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Edge::execute`.
+//! to a `Target`, validates the fields, builds a `Command` for the core, and submits the command through `Service::execute`.
 //! The core provides the consistency guarantee. The handler converts the core's answer to a reply, whose header reports
 //! the level that was achieved.
 //!
@@ -48,12 +48,12 @@ use self::hot::HotKeys;
 use self::parts::part_for;
 use self::preferences::ServedRead;
 pub(super) use self::scan::index::QueriedIndex;
-use super::Edge;
+use super::Service;
 use crate::failure::Failure;
 use crate::limits::{BATCH_KEYS_MAX, BATCH_READS_MAX, BATCH_REPLY_BYTES_MAX};
 use crate::wire::{self, Options, Target};
 
-/// The part of an [`Edge`] that serves reads and writes.
+/// The part of a [`Service`] that serves reads and writes.
 pub(super) struct KvState {
     /// Limits the number of keys that are read concurrently, across all unary `BatchGet` calls. Each `Pipe` (a client's request stream)
     /// has its own limit.
@@ -104,7 +104,7 @@ impl Lifetime {
     }
 }
 
-impl Edge {
+impl Service {
     /// The limit on concurrently read keys that all unary batch reads share.
     pub(crate) fn batch_capacity(&self) -> &BatchCapacity {
         &self.kv.batch_capacity

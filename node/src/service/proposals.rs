@@ -23,10 +23,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
 use crate::limits::APPLY_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
-/// The part of an [`Edge`] that tracks the configuration and orders its changes.
+/// The part of a [`Service`] that tracks the configuration and orders its changes.
 #[derive(Default)]
 pub(super) struct ProposalState {
     /// The newest configuration whose topology, default levels and indexes this node has applied.
@@ -37,7 +37,7 @@ pub(super) struct ProposalState {
 
 /// The exclusive right to propose configuration changes on this node.
 pub(crate) struct ChangeTurn<'a> {
-    edge: &'a Edge,
+    service: &'a Service,
     versions: watch::Receiver<Option<Arc<Configuration>>>,
     deadline: Instant,
     _held: MutexGuard<'a, ()>,
@@ -46,17 +46,17 @@ pub(crate) struct ChangeTurn<'a> {
 impl ChangeTurn<'_> {
     /// The configuration that is in effect on this node.
     pub(crate) fn newest(&self) -> Option<Arc<Configuration>> {
-        self.edge.configuration()
+        self.service.configuration()
     }
 
     /// Proposes a change on top of version `after`, and returns when a later version is in effect. That version may contain another
     /// node's change instead of this one.
     pub(super) async fn propose(&mut self, after: u64, change: Change) -> Result<(), Failure> {
         let left = self.deadline.saturating_duration_since(Instant::now());
-        self.edge.driver.propose(Proposal {
+        self.service.driver.propose(Proposal {
             after,
             change,
-            deadline: self.edge.after(left),
+            deadline: self.service.after(left),
         });
         self.version_after(after).await
     }
@@ -74,7 +74,7 @@ impl ChangeTurn<'_> {
     }
 }
 
-impl Edge {
+impl Service {
     /// The configuration that is in effect on this node, or `None` if the node has none yet.
     pub(crate) fn configuration(&self) -> Option<Arc<Configuration>> {
         self.proposals.configuration.borrow().clone()
@@ -100,7 +100,7 @@ impl Edge {
         };
         let held = timeout_at(deadline, self.proposals.change_turn.lock()).await;
         Ok(ChangeTurn {
-            edge: self,
+            service: self,
             versions: self.proposals.configuration.subscribe(),
             deadline,
             _held: held.map_err(busy)?,

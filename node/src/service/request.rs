@@ -1,6 +1,6 @@
 //! The steps that every client request passes: authorization, routing, accounting and shutdown.
 //!
-//! Every request for data enters through `Edge::serve`. That function identifies the caller, routes the request to the keyspace that
+//! Every request for data enters through `Service::serve`. That function identifies the caller, routes the request to the keyspace that
 //! stores its key, checks permissions and rate limits, and calls the handler. It then records the outcome in the metrics, the audit log
 //! and the request's trace.
 //!
@@ -10,7 +10,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `request/serve.rs`: `Edge::serve`. Its permission checks are in `security/needs.rs` and `security/gate.rs`.
+//! 1. `request/serve.rs`: `Service::serve`. Its permission checks are in `security/needs.rs` and `security/gate.rs`.
 //! 2. `request/repeated.rs`: retries that are not marked as retries.
 //! 3. `request/slow.rs`: the log of slow requests.
 //! 4. `request/closing.rs`: ending long-lived streams at shutdown.
@@ -50,13 +50,13 @@ use hansa_proto::v1;
 use self::closing::Streams;
 use self::endpoint::Tables;
 use self::slow::SlowLog;
-use super::Edge;
+use super::Service;
 use super::security::needs;
 use crate::access::Principal;
 use crate::failure::Failure;
 use crate::traces::Traces;
 
-/// The part of an [`Edge`] that admits and tracks requests.
+/// The part of a [`Service`] that admits and tracks requests.
 pub(super) struct RequestState {
     /// The number of client requests in progress.
     serving: AtomicUsize,
@@ -81,7 +81,7 @@ impl RequestState {
     }
 }
 
-impl Edge {
+impl Service {
     /// The open `Pipe` calls, which are streams on which a client sends many requests.
     pub(crate) fn pipes(&self) -> &Streams {
         &self.requests.pipes
@@ -100,7 +100,7 @@ impl Edge {
 
     /// Serves `Admin.Drain`: stops or resumes accepting client requests.
     pub(crate) async fn drain(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         drained: bool,
     ) -> Result<v1::DrainReply, Failure> {
@@ -117,8 +117,10 @@ impl Edge {
     }
 
     /// Flushes the traces that have not been exported yet.
-    pub async fn finish_traces(self: &Arc<Edge>) {
+    pub async fn finish_traces(self: &Arc<Service>) {
         // A panic in the task is reported by the panic hook, and nothing depends on the result.
-        let _ = self.blocking(|edge| edge.requests.traces.finish()).await;
+        let _ = self
+            .blocking(|service| service.requests.traces.finish())
+            .await;
     }
 }

@@ -26,7 +26,7 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 
-use super::Edge;
+use super::Service;
 use super::indexes::Catalog;
 use super::indexes::catalog::restores::{RESUMED, RestoreRecord};
 use crate::access::Principal;
@@ -37,13 +37,13 @@ use crate::format::upgrade_needed;
 /// The longest name of a predecessor's cluster or keyspace, in bytes. It bounds the size of the configuration.
 const PREDECESSOR_NAME_BYTES_MAX: usize = 255;
 
-impl Edge {
+impl Service {
     /// The recorded restore of a keyspace. Each part of a keyspace has its own record.
     pub(crate) fn restore_of(&self, keyspace: KeyspaceId) -> Option<v1::KeyspaceRestore> {
         self.with_restores(|it| it.get(keyspace).map(RestoreRecord::to_wire))
     }
 
-    /// Like [`Edge::restore_of`], but ignores the record of `hansa site resume`, which concerns only edge sites.
+    /// Like [`Service::restore_of`], but ignores the record of `hansa site resume`, which concerns only edge sites.
     pub(super) fn restore_of_rows(&self, keyspace: KeyspaceId) -> Option<v1::KeyspaceRestore> {
         self.restore_of(keyspace).filter(|it| it.id != RESUMED)
     }
@@ -71,7 +71,7 @@ impl Edge {
     /// Records the keyspaces that the nodes report as lost, because those reports end with the purge. Edge sites wait for the restore of
     /// such a keyspace, and continue after any other purge. `purge` has the names of the keyspaces that are about to be purged.
     pub(super) async fn record_lost_keyspaces(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         purge: &[String],
     ) -> Result<(), Failure> {
         let names = self.names();
@@ -101,7 +101,7 @@ impl Edge {
 
     /// Authorizes, audits and serves `Admin.RecordRestore`.
     pub(crate) async fn serve_record_restore(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::RecordRestoreRequest,
     ) -> Result<v1::RecordRestoreReply, Failure> {
@@ -125,7 +125,7 @@ impl Edge {
     }
 
     async fn record_restore(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         id: KeyspaceId,
         record: &RestoreRecord,
         abandons: bool,

@@ -34,7 +34,7 @@ use hansa_consistency::key::NodeId;
 use hansa_proto::v1;
 
 use self::heard::PeerReports;
-use super::Edge;
+use super::Service;
 use crate::access::grant::{Need, Verb};
 use crate::access::{Access, Principal, RULES_FILE, SECRETS_FILE};
 use crate::audit::Audit;
@@ -65,7 +65,7 @@ pub(crate) struct Safeguards {
     pub(crate) is_joining: bool,
 }
 
-/// The part of an [`Edge`] that protects data and records access to it.
+/// The part of a [`Service`] that protects data and records access to it.
 pub(super) struct SecurityState {
     safeguards: Safeguards,
     access: Access,
@@ -98,7 +98,7 @@ impl SecurityState {
     }
 }
 
-impl Edge {
+impl Service {
     pub(super) fn safeguards(&self) -> &Safeguards {
         &self.security.safeguards
     }
@@ -132,7 +132,7 @@ impl Edge {
     }
 
     pub(crate) async fn data_keys(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::KeysRequest,
     ) -> Result<v1::KeysReply, Failure> {
@@ -179,7 +179,7 @@ impl Edge {
     }
 
     async fn rotate(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         rotation: Rotation,
     ) -> Result<(), Failure> {

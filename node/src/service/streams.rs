@@ -16,9 +16,9 @@ use std::sync::Mutex;
 
 use self::changes::ChangeStreams;
 use self::consumers::Members;
-use super::Edge;
+use super::Service;
 
-/// The part of an [`Edge`] that serves change streams and consumers.
+/// The part of a [`Service`] that serves change streams and consumers.
 #[derive(Default)]
 pub(super) struct StreamState {
     changes: ChangeStreams,
@@ -27,7 +27,7 @@ pub(super) struct StreamState {
     backlog_warnings: Mutex<Vec<String>>,
 }
 
-impl Edge {
+impl Service {
     /// Wakes the calls that wait for changes, so that they notice when the node stops accepting clients.
     pub(super) fn wake_waiting_streams(&self) {
         self.streams.changes.closing.notify_waiters();

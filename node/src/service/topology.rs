@@ -42,7 +42,7 @@ use tokio::task::spawn_blocking;
 
 use self::joining::JoiningNodes;
 pub(crate) use self::offer::Offer;
-use super::Edge;
+use super::Service;
 use super::proposals::undecided;
 use crate::access::Principal;
 use crate::cipher::sha256;
@@ -55,7 +55,7 @@ use crate::settings::{
     ChangeRefused, Names, NodePool, Place, Problem, RequestedTopology, Reuse, SettingsError,
 };
 
-/// The state for tracking and changing the cluster's configuration. It is part of [`Edge`], the state that all request handlers share.
+/// The state for tracking and changing the cluster's configuration. It is part of [`Service`].
 #[derive(Default)]
 pub(super) struct TopologyState {
     /// Held while a change is planned, because the memory budget does not cover a parsed topology file.
@@ -308,10 +308,10 @@ pub(crate) fn absent(names: &Names) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-impl Edge {
+impl Service {
     /// Puts a newer configuration into effect on this node, including its default consistency levels and indexes. The caller must already
     /// have switched the node to that configuration's topology.
-    pub(crate) async fn follow(self: &Arc<Edge>, newest: Arc<Configuration>) {
+    pub(crate) async fn follow(self: &Arc<Service>, newest: Arc<Configuration>) {
         self.take_decided_levels(&newest).await;
         self.apply_catalog(&newest);
         self.publish_configuration(newest);
@@ -323,7 +323,7 @@ impl Edge {
 
     /// Changes the topology, or only reports the changes if `plan_only` is set.
     pub(crate) async fn apply_topology(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
@@ -450,7 +450,7 @@ impl Edge {
 
     /// Purges dropped keyspaces when their retention ends, until the future is dropped. Every node runs this loop, and the first proposal
     /// to be decided carries out the purge.
-    pub(super) async fn purge_dropped_keyspaces(self: &Arc<Edge>) {
+    pub(super) async fn purge_dropped_keyspaces(self: &Arc<Service>) {
         loop {
             tokio::time::sleep(DROPPED_LOOK_EVERY).await;
             let due = purge_due(&self.names(), self.driver.now().wall_ms);
@@ -472,7 +472,7 @@ impl Edge {
 
     /// Every purge must use this function, so that it does not inherit what a rejected purge has recorded.
     async fn record_losses_and_decide(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         request: &v1::ApplyTopologyRequest,
     ) -> Result<v1::ApplyTopologyReply, Failure> {
         self.record_lost_keyspaces(&request.purge).await?;

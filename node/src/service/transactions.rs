@@ -1,6 +1,6 @@
 //! Transactions across keys. The protocol is in the core (`consistency/src/transaction.rs`), and this directory runs it.
 //!
-//! `Edge::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
+//! `Service::run_transaction` takes rows and a function of their values. A transaction passes three limits before its first step:
 //!
 //! 1. *Admission* rejects it if its caller already has too many transactions.
 //! 2. It waits for *capacity*, and holds that until its cleanup has ended. Slow cleanups therefore slow down new transactions.
@@ -45,7 +45,7 @@ use self::admission::Admission;
 use self::capacity::Capacity;
 use self::host::NodeHost;
 use self::member::{Accepted, NodeMember};
-use super::Edge;
+use super::Service;
 use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
 use crate::limits::TRANSACTION_UNIT_BYTES;
@@ -59,7 +59,7 @@ const TIME_TO_COMMIT: Duration = Duration::from_secs(1);
 /// How long after its deadline a transaction still waits for its group, whose steps end by the latest deadline of any member.
 const REPLY_GRACE: Duration = Duration::from_millis(100);
 
-/// The part of an [`Edge`] that coordinates transactions.
+/// The part of a [`Service`] that coordinates transactions.
 pub(super) struct TransactionState {
     admission: Admission,
     queue: Queue<NodeMember>,
@@ -84,12 +84,12 @@ impl Default for TransactionState {
     }
 }
 
-impl Edge {
+impl Service {
     /// Runs a transaction whose rows the caller has validated and authorized. `bytes` is the size of its keys and values.
     ///
     /// `evaluate` may run several times, and its error ends the call. Values are never encrypted in `evaluate` or in the result.
     pub(crate) async fn run_transaction(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         mut call: Call,
         bytes: usize,
         mut evaluate: impl FnMut(&[Observed]) -> Result<Verdict, Failure> + Send + 'static,
@@ -114,7 +114,7 @@ impl Edge {
 
     /// Queues a call, and waits for its reply.
     async fn run_in_group(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: Arc<Call>,
         accepted: &Arc<Accepted>,
     ) -> Result<Committed, Failure> {
@@ -144,28 +144,28 @@ impl Edge {
         Err(Failure::from_refusal(cluster, call.timed_out()))
     }
 
-    fn start_waiting_groups(self: &Arc<Edge>) {
+    fn start_waiting_groups(self: &Arc<Service>) {
         for group in self.transactions.queue.start() {
             self.spawn_group(group);
         }
     }
 
-    fn spawn_group(self: &Arc<Edge>, group: Group<NodeMember>) {
+    fn spawn_group(self: &Arc<Service>, group: Group<NodeMember>) {
         let caller = group.first().map_or(Caller::NODE, NodeMember::caller);
-        let edge = Arc::clone(self);
+        let service = Arc::clone(self);
         tokio::spawn(async move {
             let (state, host) = (
-                &edge.transactions,
+                &service.transactions,
                 NodeHost {
-                    edge: &edge,
+                    service: &service,
                     caller,
                 },
             );
             let mut ids = lock(&state.idle_ids).pop().unwrap_or_default();
-            let ended = GroupMemory::new(edge.budget(), caller)
+            let ended = GroupMemory::new(service.budget(), caller)
                 .scope(transaction::coordinate(&host, group, &mut ids))
                 .await;
-            edge.start_waiting_groups();
+            service.start_waiting_groups();
             let (is_measured, replied) = (ended.cleanup.follows_commit(), Instant::now());
             if let Err(refusal) = ended.cleanup.run(&host).await {
                 tracing::debug!(
@@ -249,7 +249,12 @@ impl Edge {
         let rows = call.targets.iter().map(|it| (it.row.shard(), &it.row));
         let rows = BTreeMap::from_iter(rows).into_values();
         let requests = rows.map(|it| call.local_read(it)).collect();
-        let results = NodeHost { edge: self, caller }.send(requests).await;
+        let results = NodeHost {
+            service: self,
+            caller,
+        }
+        .send(requests)
+        .await;
         match results.into_iter().find_map(Result::err) {
             Some(refusal) => Err(Failure::from_refusal(self.names().cluster(), refusal)),
             None => Ok(()),

@@ -1,12 +1,12 @@
 //! Checks the layers of the node's service. Each layer is a directory in `node/src/service`, and `LAYERS` orders them.
 //!
-//! * A method of `Edge` may be called only from its own layer or a higher layer.
+//! * A method of `Service` may be called only from its own layer or a higher layer.
 //! * A path must not lead into a higher layer.
 //!
 //! `service.rs` belongs to the lowest layer. It may name every layer, because it holds their state.
 //!
-//! The check does not know types. It attributes a call to `Edge` if the receiver is `edge`, `Edge`, or `self` in a method of `Edge`. With
-//! another receiver, the name must have several words, and no other type of the node may have a method with that name.
+//! The check does not know types. It attributes a call to `Service` if the receiver is `service`, `Service`, or `self` in a method of
+//! `Service`. With another receiver, the name must have several words, and no other type of the node may have a method with that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ use super::violation::Violation;
 
 const RULE: &str = "service-layers";
 const SERVICE: &str = "node/src/service";
-const EDGE: &str = "Edge";
+const SERVICE_TYPE: &str = "Service";
 
 /// The layers, from lowest to highest.
 const LAYERS: [&str; 13] = [
@@ -63,8 +63,8 @@ struct Use {
 /// The names of the node's methods.
 #[derive(Default)]
 struct Methods {
-    /// The layer of each method of `Edge`.
-    of_edge: BTreeMap<String, usize>,
+    /// The layer of each method of `Service`.
+    of_service: BTreeMap<String, usize>,
     of_other_types: BTreeSet<String>,
 }
 
@@ -114,53 +114,59 @@ impl Methods {
     fn of(sources: &Sources) -> Methods {
         let mut methods = Methods::default();
         for (file, layer) in place(sources, SERVICE, &LAYERS) {
-            for (_, method) in methods_of(file).into_iter().filter(|it| it.0 == EDGE) {
+            for (_, method) in methods_of(file)
+                .into_iter()
+                .filter(|it| it.0 == SERVICE_TYPE)
+            {
                 let name = method.sig.ident.to_string();
-                methods.of_edge.insert(name, layer.unwrap_or(0));
+                methods.of_service.insert(name, layer.unwrap_or(0));
             }
         }
         for (file, _) in place(sources, "node/src/", &[]) {
-            for (_, method) in methods_of(file).into_iter().filter(|it| it.0 != EDGE) {
+            for (_, method) in methods_of(file)
+                .into_iter()
+                .filter(|it| it.0 != SERVICE_TYPE)
+            {
                 methods.of_other_types.insert(method.sig.ident.to_string());
             }
         }
         methods
     }
 
-    /// Returns the calls of methods of `Edge` in a file.
+    /// Returns the calls of methods of `Service` in a file.
     fn called_in(&self, file: &Source, is_root: bool) -> Vec<Use> {
         let mut uses = Vec::new();
-        let mut add = |code: TokenStream, is_in_edge: bool| {
+        let mut add = |code: TokenStream, is_in_service: bool| {
             let calls = calls_in(code).into_iter();
-            uses.extend(calls.filter_map(|it| self.resolve(it, is_in_edge)));
+            uses.extend(calls.filter_map(|it| self.resolve(it, is_in_service)));
         };
         for item in items_of(file) {
             let Item::Impl(block) = item else {
                 add(item.to_token_stream(), false);
                 continue;
             };
-            let is_in_edge = block.self_ty.to_token_stream().to_string() == EDGE;
+            let is_in_service = block.self_ty.to_token_stream().to_string() == SERVICE_TYPE;
             for member in &block.items {
                 let may_call_upward = is_root
                     && matches!(member, ImplItem::Fn(it) if ROOT_CALLERS.iter().any(|name| it.sig.ident == name));
                 if !may_call_upward {
-                    add(member.to_token_stream(), is_in_edge);
+                    add(member.to_token_stream(), is_in_service);
                 }
             }
         }
         uses
     }
 
-    /// Returns `None` unless the call is of a method of `Edge`.
-    fn resolve(&self, call: Call, is_in_edge: bool) -> Option<Use> {
-        let layer = *self.of_edge.get(&call.name)?;
-        let is_edge = match call.receiver.as_str() {
-            "edge" | EDGE => true,
-            "self" | "Self" => is_in_edge,
+    /// Returns `None` unless the call is of a method of `Service`.
+    fn resolve(&self, call: Call, is_in_service: bool) -> Option<Use> {
+        let layer = *self.of_service.get(&call.name)?;
+        let is_service = match call.receiver.as_str() {
+            "service" | SERVICE_TYPE => true,
+            "self" | "Self" => is_in_service,
             // The standard library and other crates also have methods such as `get` and `join`.
             _ => call.name.contains('_') && !self.of_other_types.contains(&call.name),
         };
-        is_edge.then_some(Use {
+        is_service.then_some(Use {
             name: call.name,
             layer,
             line: call.line,

@@ -448,7 +448,7 @@ fn service_violations(file: &str, text: &str) -> Vec<String> {
         ("node/Cargo.toml", "[package]\nname = \"hansa-node\"\n"),
         (
             "node/src/service/streams.rs",
-            "impl Edge { fn pull(&self) {} fn wake_streams(&self) {} }",
+            "impl Service { fn pull(&self) {} fn wake_streams(&self) {} }",
         ),
         (&format!("node/src/service{file}"), text),
     ]);
@@ -458,11 +458,11 @@ fn service_violations(file: &str, text: &str) -> Vec<String> {
 #[test]
 fn service_layer_does_not_call_a_higher_layer() {
     for call in [
-        "impl Edge { fn get(&self) { self.pull(); } }",
-        "impl Edge { fn get(&self) { tokio::join!(self.pull::<u8>()); } }",
-        "impl Edge { fn get(&self) { Arc::clone(self).wake_streams(); } }",
-        "impl Host { fn get(&self) { self.edge.pull(); } }",
-        "fn get() { run(Edge::pull); }",
+        "impl Service { fn get(&self) { self.pull(); } }",
+        "impl Service { fn get(&self) { tokio::join!(self.pull::<u8>()); } }",
+        "impl Service { fn get(&self) { Arc::clone(self).wake_streams(); } }",
+        "impl Host { fn get(&self) { self.service.pull(); } }",
+        "fn get() { run(Service::pull); }",
     ] {
         assert_eq!(
             service_violations("/kv/scan.rs", call),
@@ -473,8 +473,8 @@ fn service_layer_does_not_call_a_higher_layer() {
     }
     for harmless in [
         "impl Queue { fn get(&self) { self.pull(); } }",
-        "impl Edge { fn get(&self) { self.queue.pull(); } }",
-        "#[cfg(test)] mod tests { fn get() { edge.pull(); } }",
+        "impl Service { fn get(&self) { self.queue.pull(); } }",
+        "#[cfg(test)] mod tests { fn get() { service.pull(); } }",
     ] {
         assert_eq!(service_violations("/kv/scan.rs", harmless), [""; 0]);
     }
@@ -487,7 +487,7 @@ fn service_layer_does_not_name_a_higher_layer() {
         ("/kv/scan.rs", "use super::super::streams;", 1),
         (
             "/kv/scan.rs",
-            "use crate::service::{Edge, base::lost, streams::Spec};",
+            "use crate::service::{Service, base::lost, streams::Spec};",
             1,
         ),
         ("/kv/scan.rs", "use super::streams::Spec;", 0),
@@ -501,7 +501,7 @@ fn service_layer_does_not_name_a_higher_layer() {
 #[test]
 fn service_root_calls_upward_only_from_the_listed_methods() {
     for (method, expected) in [("execute", 0), ("submit", 1)] {
-        let text = format!("impl Edge {{ fn {method}(&self) {{ self.pull(); }} }}");
+        let text = format!("impl Service {{ fn {method}(&self) {{ self.pull(); }} }}");
         assert_eq!(service_violations(".rs", &text).len(), expected);
     }
 }

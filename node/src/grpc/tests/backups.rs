@@ -116,7 +116,7 @@ async fn read_log_returns_each_increment_of_a_counter() {
         let increment = update("stock", b"tea", Change::Increment(amount));
         kv.update(increment).await.unwrap();
     }
-    let written_ms = node.edge.hlc().ms();
+    let written_ms = node.service.hlc().ms();
     let mut changes = Vec::new();
     let read = async {
         while reply.through_ms < written_ms {
@@ -153,7 +153,7 @@ async fn shard_pages_omit_expired_values_elements_and_counters() {
     brief.keyspace = "brief-register".to_owned();
     kv.put(brief).await.unwrap();
     let add = update("brief-set", b"ada", Change::Add("secret".into()));
-    node.edge.driver.format(FORMAT_3);
+    node.service.driver.format(FORMAT_3);
     let accepted = async { while kv.update(add.clone()).await.is_err() {} };
     let waited = tokio::time::timeout(Duration::from_secs(60), accepted).await;
     waited.expect("the node accepts the write in format 3");

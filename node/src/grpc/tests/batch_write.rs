@@ -87,7 +87,7 @@ async fn batch_writes_that_exceed_the_mailbox_wait_for_each_other() {
         assert_eq!(reply.results.iter().find(|it| it.error.is_some()), None);
         assert!(!reply.header.unwrap().session_token.is_empty());
     }
-    let metrics = node.edge.metrics.encode().unwrap();
+    let metrics = node.service.metrics.encode().unwrap();
     let mut lines = metrics.lines();
     let items = lines.find(|it| it.starts_with("hansa_batch_write_items_total"));
     assert!(items.unwrap().ends_with(r#"outcome="ok"} 7000"#));
@@ -110,7 +110,7 @@ async fn batch_write_rejects_oversized_batches_and_items() {
 async fn batch_write_applies_each_item_once_however_it_is_retried() {
     let node = start().await;
     for level in ["eventual", "strong"] {
-        let id = node.edge.new_request_id().unwrap();
+        let id = node.service.new_request_id().unwrap();
         let id = json!({"session": id.session.to_string(), "seq": 1, "issued_hlc": id.issued_hlc.to_string()});
         let item = |amount: i64| json!({"key": level, "increment": amount});
         // The last item is invalid, so its result has its request ID.
@@ -156,10 +156,10 @@ async fn write_on_pipe(node: &Running, batch: v1::BatchWriteRequest) -> v1::Batc
 #[tokio::test]
 async fn batch_write_logs_the_puts_to_one_shard_together_and_answers_their_retries() {
     let node = run(ALONE).await;
-    node.edge.driver.format(crate::format::CURRENT);
-    assert!(node.edge.driver.flush().await);
+    node.service.driver.format(crate::format::CURRENT);
+    assert!(node.service.driver.flush().await);
     let mut batch = puts(0, 3, 10);
-    batch.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+    batch.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
     let first = write_on_pipe(&node, batch.clone()).await;
     // An etag starts with the strong version and the timestamp of its write, and then names the log entry.
     assert_eq!(first.results.len(), 3);
@@ -184,8 +184,8 @@ async fn batch_write_checks_grants_and_the_rate_limit_for_each_item() {
         let role = r#"roles.r = [{ may = ["put"], keyspace = "locks", prefix = "own/" }, { may = ["update"], keyspace = "seats" }]"#;
         let text = format!("{role}\nusers.anonymous.roles = [\"r\"]\n{more}");
         let mut rules: Rules = toml::from_str(&text).unwrap();
-        rules.version = node.edge.access().version().unwrap_or(0) + 1;
-        node.edge.access().take(&rules).unwrap();
+        rules.version = node.service.access().version().unwrap_or(0) + 1;
+        node.service.access().take(&rules).unwrap();
     };
     restrict("");
     // An anonymous caller that lacks a grant is asked to authenticate.
@@ -277,7 +277,7 @@ async fn batch_write_counts_the_items_of_an_abandoned_call() {
     let batch = json!({"keyspace": "stock", "items": [{"key": "a", "increment": 1}, {"key": "b", "increment": 1}]});
     // The first poll starts the batch's task, which cannot run before this thread yields.
     assert!(call(&node, "batch_write", &batch).now_or_never().is_none());
-    let metrics = node.edge.metrics.encode().unwrap();
+    let metrics = node.service.metrics.encode().unwrap();
     let items = metrics
         .lines()
         .find(|it| it.starts_with("hansa_batch_write_items_total"));

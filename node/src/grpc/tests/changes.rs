@@ -14,14 +14,14 @@ async fn waiting_calls_are_all_answered_up_to_the_limit_and_the_next_is_rejected
         keyspace: "profiles".into(),
         ..v1::ChangesRequest::default()
     };
-    let now = node.edge.changes(request.clone(), None).await.unwrap();
+    let now = node.service.changes(request.clone(), None).await.unwrap();
     request.from = Some(v1::changes_request::From::Cursor(now.cursor));
     request.wait_ms = 30_000;
     request.options.get_or_insert_default().deadline_ms = 60_000;
     let mut calls = JoinSet::new();
     for _ in 0..=CHANGES_CALLS_MAX {
-        let (edge, request) = (Arc::clone(&node.edge), request.clone());
-        calls.spawn(async move { edge.changes(request, None).await });
+        let (service, request) = (Arc::clone(&node.service), request.clone());
+        calls.spawn(async move { service.changes(request, None).await });
     }
     let first = calls.join_next().await.unwrap().unwrap();
     assert_eq!(first.unwrap_err().reason, "OVERLOADED");
@@ -30,7 +30,7 @@ async fn waiting_calls_are_all_answered_up_to_the_limit_and_the_next_is_rejected
         key: "ada".into(),
         ..v1::PutRequest::default()
     };
-    node.edge.put(put, None).await.unwrap();
+    node.service.put(put, None).await.unwrap();
     let replies = calls.join_all().await.into_iter();
     let told = replies.map(|it| it.unwrap().changes.len());
     assert_eq!(told.sum::<usize>(), CHANGES_CALLS_MAX);
@@ -53,14 +53,14 @@ async fn list_each_row_right_after_its_write() {
             key: key.clone(),
             ..v1::PutRequest::default()
         };
-        node.edge.put(put, None).await.unwrap();
+        node.service.put(put, None).await.unwrap();
         let request = v1::ChangesRequest {
             keyspace: "profiles".into(),
             key,
             from: Some(v1::changes_request::From::Rows(true)),
             ..v1::ChangesRequest::default()
         };
-        let page = node.edge.changes(request, None).await.unwrap();
+        let page = node.service.changes(request, None).await.unwrap();
         let kinds: Vec<_> = page.changes.iter().map(v1::Change::kind).collect();
         assert_eq!(kinds, [v1::ChangeKind::Row], "{number}");
     }
@@ -76,21 +76,21 @@ async fn cached_change_loses_its_value_when_the_value_expires() {
             ends,
             ..v1::ChangesRequest::default()
         };
-        let now = node.edge.changes(request.clone(), None).await.unwrap();
+        let now = node.service.changes(request.clone(), None).await.unwrap();
         request.from = Some(v1::changes_request::From::Cursor(now.cursor));
         request.wait_ms = 4000;
         requests.push(request);
     }
     let mut brief = put(b"ada", b"secret");
     brief.ttl_ms = 1000;
-    node.edge.put(brief, None).await.unwrap();
+    node.service.put(brief, None).await.unwrap();
     for request in &requests {
-        let page = node.edge.changes(request.clone(), None).await.unwrap();
+        let page = node.service.changes(request.clone(), None).await.unwrap();
         assert_eq!(page.changes.len(), 1);
     }
     let expired = node.expired(get("profiles", b"ada")).await;
     for request in requests {
-        let page = node.edge.changes(request, None).await.unwrap();
+        let page = node.service.changes(request, None).await.unwrap();
         let [change] = &page.changes[..] else {
             panic!("{page:?}")
         };
@@ -160,7 +160,7 @@ async fn read_expirations(node: &Running, mut cursor: String) -> (Vec<usize>, (S
     let (mut expired, mut middle) = (Vec::new(), (cursor.clone(), 0));
     while !expired.contains(&EXPIRING_ROWS) {
         let request = expirations_after(Some(cursor));
-        let page = node.edge.changes(request, None).await.unwrap();
+        let page = node.service.changes(request, None).await.unwrap();
         assert!(!page.changes.is_empty(), "an expiration is missing");
         // A put whose value has expired before it is delivered also has the kind `End`, but keeps the time of the write.
         for change in &page.changes {
@@ -181,7 +181,7 @@ async fn read_expirations(node: &Running, mut cursor: String) -> (Vec<usize>, (S
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expirations_beyond_the_index_reach_waiting_and_resuming_readers_once() {
     let node = run(&format!("{ALONE}{EXPIRING_KEYSPACE}")).await;
-    let now = node.edge.changes(expirations_after(None), None).await;
+    let now = node.service.changes(expirations_after(None), None).await;
     let start = now.unwrap().cursor;
     let waiting = read_expirations(&node, start.clone());
     let ((expired, (middle, before)), ()) = tokio::join!(waiting, write_expiring_rows(&node));

@@ -50,7 +50,7 @@ async fn counters_and_elements_get_the_time_to_live_of_their_keyspace() {
     let early = kv.update(increment.clone()).await.unwrap_err();
     assert!(early.message().contains("stored format 3"), "{early}");
 
-    node.edge.driver.format(FORMAT_3);
+    node.service.driver.format(FORMAT_3);
     let accepted = async { while kv.update(increment.clone()).await.is_err() {} };
     let waited = tokio::time::timeout(Duration::from_secs(60), accepted).await;
     waited.expect("the node accepts the write in format 3");

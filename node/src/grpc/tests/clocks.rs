@@ -30,7 +30,7 @@ async fn only_a_client_whose_request_id_is_far_ahead_is_told_to_correct_it() {
         let mut request = put(b"k", b"new");
         request.options = Some(RequestOptions {
             level: level.into(),
-            ..an_hour_ahead(node.edge.new_request_id().unwrap())
+            ..an_hour_ahead(node.service.new_request_id().unwrap())
         });
         assert_blames_request_id(&kv.put(request).await.unwrap_err());
     }
@@ -47,7 +47,7 @@ async fn a_batch_whose_request_id_is_far_ahead_fails_as_a_whole() {
     let request = v1::BatchWriteRequest {
         keyspace: "profiles".to_owned(),
         items: vec![item("a"), item("b")],
-        options: Some(an_hour_ahead(node.edge.new_request_id().unwrap())),
+        options: Some(an_hour_ahead(node.service.new_request_id().unwrap())),
     };
     assert_blames_request_id(&node.kv().await.batch_write(request).await.unwrap_err());
 }

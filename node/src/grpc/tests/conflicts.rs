@@ -21,7 +21,7 @@ pub(super) fn foreign(node: &Running, key: &[u8], value: &[u8]) -> v1::MergePage
         tag: Tag::Entry(Dot { origin, seq: 5 }),
     };
     let mut out = Encoder::record();
-    out.number(node.edge.names().cluster().0);
+    out.number(node.service.names().cluster().0);
     out.bytes(key);
     out.bytes(b"sort");
     out.option(None::<&bytes::Bytes>);

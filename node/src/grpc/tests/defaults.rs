@@ -78,10 +78,10 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
 /// Waits until the clock has passed the last change of the default level by more than the maximum clock skew, and returns the clock's
 /// value.
 async fn after_all(node: &Running) -> u64 {
-    while node.edge.hlc() <= node.edge.default_levels().since(KeyspaceId(0)) {
+    while node.service.hlc() <= node.service.default_levels().since(KeyspaceId(0)) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    node.edge.hlc().0
+    node.service.hlc().0
 }
 
 #[tokio::test]
@@ -139,7 +139,7 @@ async fn drained_node_rejects_clients_and_stays_healthy() {
         .unwrap()
         .into_inner();
     assert!(status.drained && status.levels.is_empty());
-    let healthy = crate::metrics::Health::check(&*node.edge);
+    let healthy = crate::metrics::Health::check(&*node.service);
     assert!(healthy.unwrap().starts_with("drained"));
     admin
         .drain(v1::DrainRequest { resume: true })
@@ -155,19 +155,19 @@ async fn default_levels_are_restored_from_the_local_copy_if_the_cluster_has_lost
     let known = Chosen::default()
         .with("profiles", strong)
         .with("stock", strong);
-    node.edge
+    node.service
         .default_levels()
-        .take(&known, || node.edge.hlc())
+        .take(&known, || node.service.hlc())
         .unwrap();
     let register = || async {
-        let read = node.edge.document::<Chosen>(
+        let read = node.service.document::<Chosen>(
             hansa_consistency::request::Level::Strong,
             Duration::from_secs(5),
         );
         read.await.unwrap().0
     };
     assert_eq!(register().await.version, 0);
-    node.edge.write_back::<Chosen>().await.unwrap();
+    node.service.write_back::<Chosen>().await.unwrap();
     assert_eq!(register().await, known);
     // The next change builds on the restored version 2, and so gets version 3.
     let chosen = admin(&node)

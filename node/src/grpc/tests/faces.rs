@@ -44,8 +44,8 @@ async fn health_is_reported_for_each_level() {
 #[tokio::test]
 async fn a_node_without_its_peers_does_not_serve_level_strong() {
     let node = run(crate::settings::TOPOLOGY_EXAMPLE).await;
-    let status = node.edge.driver.status();
-    let levels = health::levels(&status, &node.edge.driver.condition(), true);
+    let status = node.service.driver.status();
+    let levels = health::levels(&status, &node.service.driver.condition(), true);
     assert!(levels.contains(&hansa_consistency::request::Level::Eventual));
     assert!(!levels.contains(&hansa_consistency::request::Level::Strong));
     let full = health::levels(&status, &crate::driver::Condition::DiskFull, true);
@@ -72,7 +72,7 @@ replicas = {replicas}
 "#
         );
         let node = run(&topology).await;
-        let levels = node.edge.level_names().unwrap();
+        let levels = node.service.level_names().unwrap();
         assert!(levels.contains(&"eventual"), "{levels:?}");
         assert_eq!(levels.contains(&"session"), serves_session, "{levels:?}");
     }
@@ -81,13 +81,13 @@ replicas = {replicas}
 #[tokio::test]
 async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let node = run(crate::settings::TOPOLOGY_EXAMPLE).await;
-    let mut driver = node.edge.driver.clone();
+    let mut driver = node.service.driver.clone();
     driver.link_up(NodeId(1));
-    node.edge.metrics.link(NodeId(1), true);
+    node.service.metrics.link(NodeId(1), true);
     // No client sends requests. The node still writes, because it stores a new upper bound of its clock before it sends heartbeats.
     let durable = async {
-        while node.edge.metrics.groups() < 4 {
-            assert!(node.edge.disk_answers());
+        while node.service.metrics.groups() < 4 {
+            assert!(node.service.disk_answers());
             driver.status_changed().await;
         }
     };
@@ -162,8 +162,8 @@ async fn admin_reports_status_topology_and_digests() {
         (status.node.as_str(), status.region.as_str()),
         ("only", "here")
     );
-    assert_eq!((status.epoch, status.start), (3, node.edge.opened.start));
-    assert_eq!(status.incarnation, node.edge.opened.incarnation);
+    assert_eq!((status.epoch, status.start), (3, node.service.opened.start));
+    assert_eq!(status.incarnation, node.service.opened.incarnation);
     assert!(status.server_hlc > 0);
     assert!(status.writable && status.disk_trouble.is_empty());
     let shards: Vec<_> = status
@@ -211,12 +211,12 @@ async fn admin_reports_status_topology_and_digests() {
 async fn digest_request_waits_for_a_running_digest_only_until_its_deadline() {
     let node = run(ALONE).await;
     let mut admin = AdminClient::new(channel(node.clients).await);
-    let turn = node.edge.digest_turn().lock().await;
+    let turn = node.service.digest_turn().lock().await;
     let mut request = tonic::Request::new(v1::DigestRequest::default());
     request.set_timeout(Duration::from_millis(100));
     // Call the service directly, because a connection's own timer would race with the node's.
-    let service = admin::NodeAdmin::new(Arc::clone(&node.edge));
-    let late = v1::admin_server::Admin::digest(&service, request)
+    let handler = admin::NodeAdmin::new(Arc::clone(&node.service));
+    let late = v1::admin_server::Admin::digest(&handler, request)
         .await
         .unwrap_err();
     let expected = (
@@ -288,7 +288,7 @@ async fn operations_are_counted_by_command_level_and_outcome() {
     kv.put(put(b"k", b"v")).await.unwrap();
     kv.get(get("locks", b"k")).await.unwrap();
     kv.get(get("mars", b"k")).await.unwrap_err();
-    let text = node.edge.metrics.encode().unwrap();
+    let text = node.service.metrics.encode().unwrap();
     for labels in [
         "command=\"put\",level=\"eventual\",outcome=\"ok\"} 1",
         "command=\"get\",level=\"strong\",outcome=\"ok\"} 1",
@@ -301,9 +301,9 @@ async fn operations_are_counted_by_command_level_and_outcome() {
 #[tokio::test]
 async fn health_probe_reports_the_levels_until_the_node_stops() {
     let node = run(ALONE).await;
-    let check = || crate::metrics::Health::check(&*node.edge);
+    let check = || crate::metrics::Health::check(&*node.service);
     assert!(check().unwrap().contains("eventual"));
-    node.edge.begin_to_stop();
+    node.service.begin_to_stop();
     assert!(check().unwrap_err().contains("stopping"));
     // The health reporter also notices the change automatically.
     let mut health = HealthClient::new(channel(node.clients).await);

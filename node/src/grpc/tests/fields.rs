@@ -121,7 +121,7 @@ impl Client {
         let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = listener.local_addr().unwrap();
-        let routes = crate::http::routes(&node.edge).unwrap();
+        let routes = crate::http::routes(&node.service).unwrap();
         tokio::spawn(async move { axum::serve(listener, routes).await });
         let client = Client {
             node,
@@ -140,7 +140,7 @@ impl Client {
         // Equal values are not a conflict.
         let other = WHOLE.replace("email", "phone");
         let lost = conflicts::foreign(&client.node, b"bob", other.as_bytes());
-        client.node.edge.merge_page(lost, None).await.unwrap();
+        client.node.service.merge_page(lost, None).await.unwrap();
         for (name, value) in [("email", MARKER), ("town", "Lyon"), ("zMARKER", MARKER)] {
             let put = map(json!({"field": {"register": name}, "value": value}));
             client.prepare("put", put).await;
@@ -168,8 +168,8 @@ impl Client {
     fn restrict(&self, grants: &str) {
         let text = format!("roles.r = [{grants}]\nusers.anonymous.roles = [\"r\"]");
         let mut rules: Rules = toml::from_str(&text).unwrap();
-        rules.version = self.node.edge.access().version().unwrap_or(0) + 1;
-        self.node.edge.access().take(&rules).unwrap();
+        rules.version = self.node.service.access().version().unwrap_or(0) + 1;
+        self.node.service.access().take(&rules).unwrap();
     }
 
     /// Sends an HTTP request, and returns the response up to the first occurrence of `end`, or up to its end.
@@ -671,7 +671,7 @@ async fn no_call_reveals_a_hidden_field() {
 async fn page_tokens_and_cursors_skip_hidden_fields() {
     let client = Client::start().await;
     // Descending scans need stored format 3. The driver handles this event before the writes below.
-    client.node.edge.driver.format(FORMAT_3);
+    client.node.service.driver.format(FORMAT_3);
     // One read of a scan ends inside each of these sets.
     for name in ["friends", "visitors"] {
         for number in 0..300 {
@@ -702,8 +702,8 @@ async fn page_tokens_and_cursors_skip_hidden_fields() {
     }
 
     // A cursor that points into a hidden set moves to the next visible field.
-    let edge = &client.node.edge;
-    let target = crate::wire::target(&edge.names(), "people").unwrap();
+    let service = &client.node.service;
+    let target = crate::wire::target(&service.names(), "people").unwrap();
     let field = Field {
         name: "friends".into(),
         field_type: FieldType::Set,
@@ -716,8 +716,8 @@ async fn page_tokens_and_cursors_skip_hidden_fields() {
     let start = URL_SAFE_NO_PAD
         .decode(start["cursor"].as_str().unwrap())
         .unwrap();
-    let cluster = edge.names().cluster();
-    let mut cursor = Cursor::decode((cluster, target.id), edge.driver.now(), &start).unwrap();
+    let cluster = service.names().cluster();
+    let mut cursor = Cursor::decode((cluster, target.id), service.driver.now(), &start).unwrap();
     cursor.place = Some(row.as_bytes().clone());
     let cursor = URL_SAFE_NO_PAD.encode(cursor.encode(cluster, target.id));
     let page = client.kv("Changes", map(json!({"cursor": cursor}))).await;

@@ -120,7 +120,7 @@ async fn wait_while_the_disk_fills(
         keyspace: "profiles".into(),
         ..v1::ChangesRequest::default()
     };
-    let now = node.edge.changes(request.clone(), None).await.unwrap();
+    let now = node.service.changes(request.clone(), None).await.unwrap();
     request.from = Some(v1::changes_request::From::Cursor(now.cursor));
     request.wait_ms = wait_ms;
     request.options.get_or_insert_default().deadline_ms = 60_000;
@@ -129,7 +129,7 @@ async fn wait_while_the_disk_fills(
         checked.await;
         disk.is_full.store(true, Ordering::SeqCst);
     };
-    let both = async { tokio::join!(node.edge.changes(request, None), fill) };
+    let both = async { tokio::join!(node.service.changes(request, None), fill) };
     let ended = tokio::time::timeout(Duration::from_secs(20), both).await;
     ended.unwrap().0
 }
@@ -149,9 +149,9 @@ async fn full_disk_ends_a_wait_for_changes_only_if_another_replica_exists() {
 async fn full_disk_without_another_replica_rejects_puts_until_it_has_space() {
     let (node, disk) = run_fillable(ALONE).await;
     disk.is_full.store(true, Ordering::SeqCst);
-    let rejected = node.edge.put(put(b"a", b"1"), None).await.unwrap_err();
+    let rejected = node.service.put(put(b"a", b"1"), None).await.unwrap_err();
     assert_eq!(rejected.reason, "STORE_FAILED");
     assert!(rejected.message.contains("MiB are free"), "{rejected:?}");
     disk.is_full.store(false, Ordering::SeqCst);
-    node.edge.put(put(b"a", b"1"), None).await.unwrap();
+    node.service.put(put(b"a", b"1"), None).await.unwrap();
 }

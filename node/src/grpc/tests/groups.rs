@@ -57,7 +57,7 @@ async fn each_member_has_its_own_version_and_change() {
         key: "a".into(),
         ..Default::default()
     };
-    let beginning = node.edge.changes(following.clone(), None).await.unwrap();
+    let beginning = node.service.changes(following.clone(), None).await.unwrap();
     let add = request(json!([{"key": "a", "add": 1, "read": true}]));
     let outcomes = send_group(&node, vec![add; MEMBERS]).await;
     let replies: Vec<_> = outcomes.into_iter().map(Result::unwrap).collect();
@@ -74,7 +74,7 @@ async fn each_member_has_its_own_version_and_change() {
     }
 
     // The removal of the lock logs the last version again, and the next write follows that entry.
-    node.edge.requests_finished().await;
+    node.service.requests_finished().await;
     let etag = replies[MEMBERS - 1].written[0].etag.clone();
     let mut next = request(json!([{"key": "a", "add": 1}]));
     next.items[0].expect = Some(v1::transact_item::Expect::Etag(etag));
@@ -86,7 +86,7 @@ async fn each_member_has_its_own_version_and_change() {
     let all_arrived = async {
         while changes.len() <= MEMBERS {
             following.from = Some(v1::changes_request::From::Cursor(cursor.clone()));
-            let page = node.edge.changes(following.clone(), None).await.unwrap();
+            let page = node.service.changes(following.clone(), None).await.unwrap();
             cursor = page.cursor;
             changes.extend(page.changes);
         }
@@ -111,7 +111,7 @@ async fn a_repeated_member_gets_its_own_first_outcome() {
     let node = start().await;
     let with_id = |item: Value| {
         let mut request = request(json!([item]));
-        request.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+        request.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
         request
     };
     let requests = [
@@ -151,7 +151,7 @@ async fn members_read_and_write_encrypted_values() {
     assert_eq!(sums, ["1", "0"]);
     let failed = &outcomes[3].as_ref().unwrap_err().failed_items[0];
     assert_eq!(text(failed.current.as_ref().unwrap()), "0");
-    let stored = node.edge.get(get("patients", b"ada"), None).await;
+    let stored = node.service.get(get("patients", b"ada"), None).await;
     let stored = stored.unwrap().content;
     assert!(matches!(stored, Some(Content::Value(it)) if crate::subjects::is_encrypted(&it)));
     assert_eq!(read(&node, "patients", "ada").await, "0");
@@ -194,7 +194,7 @@ async fn keep_ttl_keeps_the_expiry_of_a_stored_value_or_of_an_earlier_member() {
     // The row is absent, so the first member's time to live applies.
     let requests = [keep(600_000), keep(9_000_000), keep(0)].map(request);
     let outcomes = send_group(&node, requests.to_vec()).await;
-    let (expires_at_ms, now_ms) = (expiry().await, node.edge.hlc().ms());
+    let (expires_at_ms, now_ms) = (expiry().await, node.service.hlc().ms());
     assert!((now_ms + 300_000..now_ms + 900_000).contains(&expires_at_ms));
     let seen = outcomes.iter().flatten().map(|it| it.rows[0].expires_at_ms);
     assert_eq!(seen.collect::<Vec<_>>(), [0, expires_at_ms, expires_at_ms]);

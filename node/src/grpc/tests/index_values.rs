@@ -66,8 +66,11 @@ async fn search(node: &Running, name: &str, kind: &str) -> (u64, u64, Vec<Value>
 
 /// The owner rows that have a value.
 async fn owner_rows(node: &Running) -> Vec<Row> {
-    let keyspace = node.edge.names().keyspace("users").unwrap().0;
-    let (view, mut rows) = (node.edge.driver.durable_view().await.unwrap(), Vec::new());
+    let keyspace = node.service.names().keyspace("users").unwrap().0;
+    let (view, mut rows) = (
+        node.service.driver.durable_view().await.unwrap(),
+        Vec::new(),
+    );
     let mut visit = |key: &[u8], stored: Bytes| {
         let record = Record::from_record(&stored).unwrap();
         if record.state.is_found(Hlc::ZERO) {
@@ -87,9 +90,9 @@ async fn owner_rows(node: &Running) -> Vec<Row> {
 async fn lose_owner_row(node: &Running) {
     node.until(async || owner_rows(node).await.len() == 1).await;
     let delete = Command::Delete(owner_rows(node).await.remove(0));
-    let deadline = node.edge.driver.monotonic() + Duration::from_secs(20);
+    let deadline = node.service.driver.monotonic() + Duration::from_secs(20);
     let request = Request::new(delete, Level::Strong, deadline);
-    node.edge.driver.submit(request).await.unwrap();
+    node.service.driver.submit(request).await.unwrap();
     node.until(async || owner_rows(node).await.is_empty()).await;
 }
 
@@ -144,7 +147,7 @@ async fn a_wrong_type_is_reported_until_it_is_corrected_and_can_be_rejected() {
     const NUMBER: &str = r#"{"email":4711}"#;
     let node = start().await;
     let is_reported = async || {
-        let warnings = node.edge.status_reply(&Who::Anybody).index_warnings;
+        let warnings = node.service.status_reply(&Who::Anybody).index_warnings;
         warnings
             .iter()
             .any(|it| it.contains("hansa index verify users email"))

@@ -27,21 +27,24 @@ encrypted_by = "people"
 impl Running {
     /// Switches to the newest stored format, and from now on applies each configuration and maintains unique indexes, as a whole node does.
     pub(crate) async fn allow_indexes(&self) {
-        let (edge, mut driver) = (Arc::clone(&self.edge), self.edge.driver.clone());
+        let (service, mut driver) = (Arc::clone(&self.service), self.service.driver.clone());
         driver.format(crate::format::CURRENT);
         while !driver.status().may_configure && driver.next_status().await {}
         tokio::spawn(async move {
             while driver.next_status().await {
-                let known = edge.configuration().map_or(0, |it| it.version);
+                let known = service.configuration().map_or(0, |it| it.version);
                 let newest = driver.status().configuration.clone();
                 if let Some(newest) = newest.filter(|it| it.version > known) {
-                    edge.follow(newest).await;
+                    service.follow(newest).await;
                 }
             }
         });
-        let edge = Arc::clone(&self.edge);
+        let service = Arc::clone(&self.service);
         tokio::spawn(async move {
-            tokio::join!(edge.check_unique_indexes(), edge.delete_stale_owner_rows());
+            tokio::join!(
+                service.check_unique_indexes(),
+                service.delete_stale_owner_rows()
+            );
         });
     }
 
@@ -61,7 +64,7 @@ impl Running {
 
     /// Tests a condition after each status of the driver, until it holds.
     pub(super) async fn until(&self, holds: impl AsyncFn() -> bool) {
-        let mut driver = self.edge.driver.clone();
+        let mut driver = self.service.driver.clone();
         let waited = async { while !holds().await && driver.next_status().await {} };
         let waited = tokio::time::timeout(Duration::from_secs(60), waited).await;
         waited.unwrap();
@@ -81,7 +84,7 @@ pub(super) async fn call(
         .unwrap();
     let shown = anybody();
     let context = RequestContext::alone(&shown, None);
-    let served = node.edge.serve(piped.body.unwrap(), context).await;
+    let served = node.service.serve(piped.body.unwrap(), context).await;
     let body = Some(served.map_err(|it| it.reason)?);
     let reply = MESSAGES.write("PipeReply", &v1::PipeReply { id: 1, body });
     Ok(reply.unwrap()[name].take())
@@ -178,8 +181,8 @@ async fn index_queries_follow_parts_grants_and_erasures() {
         step: v1::EraseStep::Destroy.into(),
         ..Default::default()
     };
-    let principal = node.edge.identify(&anybody()).await;
-    node.edge.erase(&principal, erase, None).await.unwrap();
+    let principal = node.service.identify(&anybody()).await;
+    node.service.erase(&principal, erase, None).await.unwrap();
     let first = json!({"keyspace": "patients", "index": "sorted", "range": {"limit": 1}});
     let first = async || call(&node, "query_index", &first).await.unwrap()["rows"][0].take();
     node.until(async || first().await["key"] == "de/2").await;
@@ -189,7 +192,7 @@ async fn index_queries_follow_parts_grants_and_erasures() {
         users.anonymous.roles = ["r"]"#;
     let mut rules: Rules = toml::from_str(text).unwrap();
     rules.version = 1;
-    node.edge.access().take(&rules).unwrap();
+    node.service.access().take(&rules).unwrap();
     let denied = "UNAUTHENTICATED";
     for (index, request, expected) in [
         ("french", json!({}), "fr/1 fr/2"),

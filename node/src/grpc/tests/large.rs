@@ -130,12 +130,12 @@ async fn batch_get_waits_for_read_capacity_only_until_its_deadline() {
         }),
     };
     let waiting = node
-        .edge
+        .service
         .batch_capacity()
         .others
         .acquire_many(BATCH_READS_MAX as u32);
     let _waiting = waiting.await.unwrap();
-    let room = &node.edge.batch_capacity().eventual;
+    let room = &node.service.batch_capacity().eventual;
     let taken = room.acquire_many(BATCH_READS_MAX as u32 - 1).await.unwrap();
     let status = node.kv().await.batch_get(batch(2)).await.unwrap_err();
     let expected = (

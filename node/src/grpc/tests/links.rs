@@ -30,7 +30,7 @@ async fn dial(
 
 fn message(node: &Running, from: u16) -> Body {
     Body::Envelope(crate::wire::encode_envelope(Envelope {
-        cluster: node.edge.names().cluster(),
+        cluster: node.service.names().cluster(),
         from: NodeId(from),
         start: 1,
         incarnation: 1,
@@ -60,7 +60,7 @@ fn packed(node: &Running, senders: &[u16]) -> Body {
             seq: 0,
             continuation: 0,
         };
-        let envelope = Envelope::new(node.edge.names().cluster(), NodeId(*from), message);
+        let envelope = Envelope::new(node.service.names().cluster(), NodeId(*from), message);
         let message = crate::wire::Packable::of(&envelope).unwrap();
         message.pack(&mut bytes);
     }
@@ -70,14 +70,14 @@ fn packed(node: &Running, senders: &[u16]) -> Body {
 #[tokio::test]
 async fn link_counts_and_checks_each_message_of_a_shared_frame() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
+    let hello = greeting(&node.service.names(), "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
     heard.message().await.unwrap().unwrap();
     say.send(frame(packed(&node, &[1, 1]))).await.unwrap();
     say.send(frame(packed(&node, &[1, 2]))).await.unwrap();
     let status = heard.message().await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
-    let text = node.edge.metrics.encode().unwrap();
+    let text = node.service.metrics.encode().unwrap();
     let counted = "direction=\"received\",kind=\"acknowledge\"} 3";
     assert!(text.contains(counted), "{text}");
 }
@@ -85,7 +85,7 @@ async fn link_counts_and_checks_each_message_of_a_shared_frame() {
 #[tokio::test]
 async fn peer_reports_are_sent_only_to_members_of_the_cluster() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let names = node.edge.names();
+    let names = node.service.names();
     let mut client = PeerClient::new(channel(node.peers).await);
     let request = |cluster_id: &str, node: &str| v1::PeerReportRequest {
         cluster_id: cluster_id.to_owned(),
@@ -110,7 +110,7 @@ async fn peer_reports_are_sent_only_to_members_of_the_cluster() {
 #[tokio::test]
 async fn link_from_a_member_completes_the_handshake_and_delivers_messages() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let names = &node.edge.names();
+    let names = &node.service.names();
     let hello = greeting(names, "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
     let first = heard.message().await.unwrap().unwrap();
@@ -122,7 +122,7 @@ async fn link_from_a_member_completes_the_handshake_and_delivers_messages() {
     drop(say);
     // The link ends after the peer's last frame, which has reached the driver by then.
     assert!(heard.message().await.unwrap().is_none());
-    let text = node.edge.metrics.encode().unwrap();
+    let text = node.service.metrics.encode().unwrap();
     let counted = "peer=\"eu-central-1\",peer_region=\"eu-central\",direction=\"received\",kind=\"start_ask\"} 1";
     assert!(text.contains(counted), "{text}");
 }
@@ -133,7 +133,7 @@ async fn link_that_is_already_open_announces_the_switch_of_the_stored_format() {
     let current = u32::from(crate::format::CURRENT);
     // A released version sends 0. A format that this build cannot read is ignored.
     for (format_version, expected) in [(0, 1), (200, 1), (current, current)] {
-        let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
+        let hello = greeting(&node.service.names(), "eu-central-1", "eu-central");
         let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
         heard.message().await.unwrap().unwrap();
         let known = v1::PeerKnown {
@@ -143,14 +143,14 @@ async fn link_that_is_already_open_announces_the_switch_of_the_stored_format() {
         say.send(frame(Body::Known(known))).await.unwrap();
         drop(say);
         assert!(heard.message().await.unwrap().is_none());
-        assert_eq!(node.edge.known().format_version, expected);
+        assert_eq!(node.service.known().format_version, expected);
     }
 }
 
 #[tokio::test]
 async fn link_with_a_mismatched_handshake_is_rejected_with_the_reason() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let names = &node.edge.names();
+    let names = &node.service.names();
     let changed = |change: fn(&mut v1::PeerHello)| {
         let mut hello = greeting(names, "eu-central-1", "eu-central");
         change(&mut hello);
@@ -192,7 +192,7 @@ async fn link_with_a_mismatched_handshake_is_rejected_with_the_reason() {
 #[tokio::test]
 async fn link_ends_if_a_message_names_another_node_as_its_sender() {
     let node = run(TOPOLOGY_EXAMPLE).await;
-    let hello = greeting(&node.edge.names(), "eu-central-1", "eu-central");
+    let hello = greeting(&node.service.names(), "eu-central-1", "eu-central");
     let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
     heard.message().await.unwrap().unwrap();
     say.send(frame(message(&node, 2))).await.unwrap();

@@ -80,7 +80,7 @@ async fn credentials_are_checked_before_a_request_is_inspected() {
     let node = run(ALONE).await;
     let mut nobody = Rules::default();
     nobody.version = 1;
-    node.edge.access().take(&nobody).unwrap();
+    node.service.access().take(&nobody).unwrap();
     let mut kv = node.kv().await;
     assert_eq!(
         reason_of(&kv.transact(many_items()).await.unwrap_err()),
@@ -95,7 +95,7 @@ async fn credentials_are_checked_before_a_request_is_inspected() {
         ["UNAUTHENTICATED"; 2]
     );
 
-    let text = node.edge.metrics.encode().unwrap().to_lowercase();
+    let text = node.service.metrics.encode().unwrap().to_lowercase();
     let labels = [
         "hansa_operations_total{",
         "\"profiles\"",
@@ -114,7 +114,7 @@ async fn credentials_are_checked_before_a_request_is_inspected() {
 #[tokio::test]
 async fn full_budget_rejects_large_requests_and_serves_small_ones() {
     let node = run(ALONE).await;
-    let (budget, other) = (node.edge.budget(), Caller::fresh());
+    let (budget, other) = (node.service.budget(), Caller::fresh());
     let held = budget.force(BudgetPart::Requests, other, BUDGET_PART_BYTES);
     // This waiter leaves no room for others, so they are rejected immediately.
     let mut waiter = Box::pin(budget.admit(
@@ -145,7 +145,7 @@ async fn full_budget_rejects_large_requests_and_serves_small_ones() {
             .into_inner()
             .found
     );
-    assert_eq!(node.edge.metrics.memory_rejections.get(), 2);
+    assert_eq!(node.service.metrics.memory_rejections.get(), 2);
 
     drop((waiter, held));
     kv.put(large_put()).await.unwrap();
@@ -156,13 +156,13 @@ async fn read_whose_result_does_not_fit_waits_and_runs_again() {
     let (node, shown) = (run(ALONE).await, anybody());
     node.kv().await.put(large_put()).await.unwrap();
     let held = node
-        .edge
+        .service
         .budget()
         .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
     let mut request = get("profiles", b"large");
     request.options.get_or_insert_default().deadline_ms = 60_000;
-    let memory = node.edge.memory_without_body(Caller::fresh());
-    let served = node.edge.serve(
+    let memory = node.service.memory_without_body(Caller::fresh());
+    let served = node.service.serve(
         RequestBody::Get(request),
         RequestContext::alone(&shown, None),
     );
@@ -185,19 +185,19 @@ async fn many_reads_of_one_call_take_turns_within_the_budget() {
 
     let (node, written) = (run(ALONE).await, large_put());
     node.kv().await.put(written.clone()).await.unwrap();
-    let edge = &node.edge;
-    let target = wire::target(&edge.names(), "profiles").unwrap();
+    let service = &node.service;
+    let target = wire::target(&service.names(), "profiles").unwrap();
     let row = target.any_row(&written.key, &written.sort, None).unwrap();
-    let deadline = edge.driver.monotonic() + Duration::from_secs(60);
+    let deadline = service.driver.monotonic() + Duration::from_secs(60);
     let reads = (0..40).map(|_| {
         let get = plain(Get(row.clone()), Eventual, 0, deadline);
-        edge.read_within_budget(get, |_| edge.metrics.request_memory.get() as usize)
+        service.read_within_budget(get, |_| service.metrics.request_memory.get() as usize)
     });
     for charged in futures_util::future::join_all(reads).await {
         let charged = charged.unwrap();
         assert!((written.value.len()..=BUDGET_PART_BYTES).contains(&charged));
     }
-    assert_eq!(edge.metrics.memory_rejections.get(), 0);
+    assert_eq!(service.metrics.memory_rejections.get(), 0);
 }
 
 #[tokio::test]
@@ -209,10 +209,10 @@ async fn page_ends_early_if_its_rows_do_not_fit() {
         row.sort = vec![sort].into();
         kv.put(row).await.unwrap();
     }
-    let _held = node
-        .edge
-        .budget()
-        .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
+    let _held =
+        node.service
+            .budget()
+            .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         key: "k".into(),
@@ -227,14 +227,14 @@ async fn page_ends_early_if_its_rows_do_not_fit() {
 async fn reply_stays_charged_until_the_server_drops_its_bytes() {
     let (node, shown) = (run(ALONE).await, anybody());
     let response = Response::new(axum::body::Body::from(vec![0_u8; 100_000]));
-    let response = charge_response(response, &node.edge, &shown, Caller::fresh(), None);
+    let response = charge_response(response, &node.service, &shown, Caller::fresh(), None);
     let mut chunks = response.into_body().into_data_stream();
     let chunk = futures_util::StreamExt::next(&mut chunks).await;
     drop(chunks);
-    assert_eq!(node.edge.metrics.request_memory.get(), 100_000);
+    assert_eq!(node.service.metrics.request_memory.get(), 100_000);
     assert!(!shown.transfers.end_period() && shown.transfers.end_period());
     drop(chunk);
-    assert_eq!(node.edge.metrics.request_memory.get(), 0);
+    assert_eq!(node.service.metrics.request_memory.get(), 0);
     assert!(!shown.transfers.end_period());
 }
 

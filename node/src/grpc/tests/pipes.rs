@@ -133,7 +133,7 @@ async fn protocol_violation_ends_the_pipe() {
         )))
     });
     let requests = tokio_stream::iter(requests);
-    let mut replies = pipe::Replies::new(Arc::clone(&node.edge), anybody(), requests);
+    let mut replies = pipe::Replies::new(Arc::clone(&node.service), anybody(), requests);
     use futures_util::StreamExt as _;
     assert!(replies.next().await.unwrap().is_ok());
     let status = replies.next().await.unwrap().unwrap_err();
@@ -157,7 +157,7 @@ fn new_access_rules_apply_to_an_open_pipe() {
         assert!(matches!(read(1).await, Body::Get(_)));
         let mut nobody = Rules::default();
         nobody.version = 1;
-        node.edge.access().take(&nobody).unwrap();
+        node.service.access().take(&nobody).unwrap();
         matches!(read(2).await, Body::Error(error) if error.reason == "UNAUTHENTICATED")
     };
     // Use a single-threaded runtime, because `holds_unless` repeats the check with a deliberate bug enabled, and enables that bug only on
@@ -178,7 +178,7 @@ async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
     let read = || RequestBody::Get(get("profiles", b"ada"));
     let bytes = size_of_val(
         &node
-            .edge
+            .service
             .serve(read(), serve::RequestContext::alone(&shown, None)),
     );
     assert!(
@@ -190,7 +190,7 @@ async fn request_future_is_small_and_a_busy_pipe_yields_to_other_tasks() {
     let requests = stream::iter(1..=1000)
         .inspect(|id| taken.set(*id))
         .map(|id| Ok(pipe::Incoming::from(ask(id, read()))));
-    let mut replies = pipe::Replies::new(Arc::clone(&node.edge), shown, requests);
+    let mut replies = pipe::Replies::new(Arc::clone(&node.service), shown, requests);
     while replies.next().now_or_never().flatten().is_some() {}
     assert_eq!(taken.get(), crate::limits::PIPE_TURN_MAX as u64);
     replies.count().await;
@@ -202,8 +202,8 @@ async fn pipe_ends_only_after_a_topology_change_that_restricts_a_keyspace_to_oth
     let node = run(TOPOLOGY_EXAMPLE).await;
     let change = |set: &str| {
         let set: Vec<String> = set.split(' ').map(|it| format!("keyspaces.{it}")).collect();
-        let next = node.edge.names().described().with_values(&set).unwrap();
-        node.edge.publish_topology(&next.names().unwrap().into());
+        let next = node.service.names().described().with_values(&set).unwrap();
+        node.service.publish_topology(&next.names().unwrap().into());
     };
     let (sender, mut replies) = pipe(&node).await;
     next(&mut replies).await;

@@ -104,9 +104,9 @@ async fn read_uses_and_reports_the_best_preference_that_can_be_met() {
 
 /// A session token that covers a write from a region that never answers.
 fn seen_there(node: &Running) -> bytes::Bytes {
-    let now = Hlc::from_ms(node.edge.driver.now().wall_ms);
+    let now = Hlc::from_ms(node.service.driver.now().wall_ms);
     let context = Context::of(RegionId(1), now);
-    SessionToken::encode(node.edge.names().cluster(), &context)
+    SessionToken::encode(node.service.names().cluster(), &context)
 }
 
 #[tokio::test]
@@ -194,7 +194,7 @@ async fn a_read_is_counted_under_the_level_that_it_reached() {
     let mut read = get("profiles", b"key");
     read.options = best_of(&[wish(Level::Strong), wish(Level::Eventual)]);
     node.kv().await.get(read).await.unwrap();
-    let metrics = node.edge.metrics.encode().unwrap();
+    let metrics = node.service.metrics.encode().unwrap();
     let counted = |level: &str| metrics.contains(&format!("level=\"{level}\",outcome=\"ok\""));
     assert!(counted("eventual") && !counted("sla"), "{metrics}");
 }

@@ -50,9 +50,12 @@ fn requests(keyspace: &str, level: &str) -> Vec<Body> {
 #[tokio::test]
 async fn a_keyspace_serves_only_its_own_quorum_level_and_names_it() {
     let node = run(&format!("{ALONE}\n{REGIONAL}")).await;
-    node.edge.driver.format(crate::format::CURRENT);
+    node.service.driver.format(crate::format::CURRENT);
     let shown = anybody();
-    let send = |body| node.edge.serve(body, RequestContext::alone(&shown, None));
+    let send = |body| {
+        node.service
+            .serve(body, RequestContext::alone(&shown, None))
+    };
     let mixed = ["strong", "regional"].map(|level| {
         let items = ["near", "profiles"].map(|it| json!({"keyspace": it, "key": "c", "put": "v"}));
         Body::Transact(read(
@@ -83,7 +86,7 @@ async fn a_keyspace_serves_only_its_own_quorum_level_and_names_it() {
         );
     }
     // The flush publishes the status.
-    assert!(node.edge.driver.flush().await);
-    let levels = node.edge.status_reply(&Who::Anybody).levels;
+    assert!(node.service.driver.flush().await);
+    let levels = node.service.status_reply(&Who::Anybody).levels;
     assert_eq!(levels, ["eventual", "session", "strong", "regional"]);
 }

@@ -70,7 +70,7 @@ async fn changes(node: &Running, from: From) -> Result<v1::ChangesReply, Failure
         from: Some(from),
         ..v1::ChangesRequest::default()
     };
-    node.edge.changes(request, None).await
+    node.service.changes(request, None).await
 }
 
 fn token(cluster: &str, ms: u64) -> Bytes {
@@ -86,7 +86,10 @@ async fn read(node: &Running, keyspace: &str, session_token: Bytes) -> Result<()
     });
     let shown = anybody();
     let context = RequestContext::alone(&shown, None);
-    node.edge.serve(Body::Get(request), context).await.map(drop)
+    node.service
+        .serve(Body::Get(request), context)
+        .await
+        .map(drop)
 }
 
 /// Checks that a token gets `SESSION_LOST`, and that the token in that error works.
@@ -102,14 +105,14 @@ async fn assert_lost_once(node: &Running, token: Bytes) {
 #[tokio::test]
 async fn a_restore_is_reported_until_it_finishes_and_survives_other_changes() {
     let node = start().await;
-    let warnings = || node.edge.status_reply(&Who::Anybody).restore_warnings;
+    let warnings = || node.service.status_reply(&Who::Anybody).restore_warnings;
     assert_eq!(record(&node, "old", false).await.finished_ms, 0);
     assert!(warnings()[0].contains("keyspace profiles to 2001-09-09T01:46:40Z"));
-    assert!(node.edge.predecessor_clusters().is_empty());
+    assert!(node.service.predecessor_clusters().is_empty());
 
     let finished = record(&node, "old", true).await;
     assert!(finished.finished_ms > 0 && warnings().is_empty());
-    assert_eq!(node.edge.predecessor_clusters(), ["old"]);
+    assert_eq!(node.service.predecessor_clusters(), ["old"]);
     assert_eq!(record(&node, "old", false).await, finished);
 
     let mut admin = AdminClient::new(channel(node.clients).await);
@@ -165,7 +168,7 @@ async fn a_session_of_the_predecessor_continues_and_learns_of_missing_writes() {
 async fn a_session_learns_once_that_a_lost_keyspace_was_restored_to_an_earlier_time() {
     let node = start().await;
     record(&node, "alone", true).await;
-    assert!(node.edge.predecessor_clusters().is_empty());
+    assert!(node.service.predecessor_clusters().is_empty());
     let (covered, newer) = (token("alone", TO_MS), token("alone", TO_MS + 1));
     read(&node, "profiles", covered).await.unwrap();
     read(&node, "stock", newer.clone()).await.unwrap();
@@ -201,7 +204,7 @@ async fn positions_from_before_a_missed_restore_learn_of_its_loss() {
     };
     let mut admin = AdminClient::new(channel(node.clients).await);
     admin.record_restore(request).await.unwrap();
-    assert_eq!(node.edge.predecessor_clusters(), ["old", "older"]);
+    assert_eq!(node.service.predecessor_clusters(), ["old", "older"]);
 
     for (cluster, to_ms) in [("old", TO_MS - 10), ("older", TO_MS - 40)] {
         let failure = changes(&node, cursor(cluster, 99)).await.unwrap_err();
@@ -221,8 +224,8 @@ async fn a_consumer_that_starts_now_after_a_restore_is_reported_until_it_is_rewo
     let node = start().await;
     let warnings_after = async |request: serde_json::Value| {
         call(&node, "consumers", &request).await.unwrap();
-        node.edge.survey_consumers().await.unwrap();
-        node.edge.status_reply(&Who::Anybody).restore_warnings
+        node.service.survey_consumers().await.unwrap();
+        node.service.status_reply(&Who::Anybody).restore_warnings
     };
     let spec = json!({"keyspace": "profiles"});
     assert!(
@@ -262,7 +265,7 @@ async fn an_abandoned_restore_leaves_no_trace_and_a_finished_one_cannot_be_aband
     }
     changes(&node, From::Rows(true)).await.unwrap();
     assert!(
-        node.edge
+        node.service
             .status_reply(&Who::Anybody)
             .restore_warnings
             .is_empty()
@@ -298,9 +301,9 @@ async fn a_merge_does_not_disturb_the_readers_of_its_keyspace() {
     }
     let create = json!({"name": "mails", "create": {"keyspace": "profiles"}});
     call(&node, "consumers", &create).await.unwrap();
-    node.edge.survey_consumers().await.unwrap();
+    node.service.survey_consumers().await.unwrap();
     assert!(
-        node.edge
+        node.service
             .status_reply(&Who::Anybody)
             .restore_warnings
             .is_empty()

@@ -19,7 +19,7 @@ async fn start() -> Running {
         "[[keyspaces]]\nname = '{CATALOG}'\ntype = 'register'\nmixing = 'strong_only'\nshards = 1\n"
     );
     let node = run(&format!("{ALONE}{catalog}")).await;
-    node.edge.driver.format(FORMAT_4);
+    node.service.driver.format(FORMAT_4);
     node
 }
 

@@ -27,13 +27,13 @@ async fn trace_context_is_read_from_a_header_or_from_the_options() {
     });
     let shown = anybody();
     let asked = RequestContext::alone(&shown, None);
-    node.edge.serve(Body::Get(named), asked).await.unwrap();
+    node.service.serve(Body::Get(named), asked).await.unwrap();
     let unknown = Body::Get(get("mars", b"key"));
     let beside = traceparent("01");
     let asked = RequestContext::alone(&shown, Some(&beside));
-    node.edge.serve(unknown, asked).await.unwrap_err();
+    node.service.serve(unknown, asked).await.unwrap_err();
 
-    node.edge.finish_traces().await;
+    node.service.finish_traces().await;
     let mut told = Vec::new();
     while told.len() < 3 {
         told.extend(spans(seen.recv().await.unwrap()));

@@ -34,7 +34,7 @@ encrypted_by = "people"
 
 async fn start() -> Running {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
-    node.edge.driver.format(crate::format::CURRENT);
+    node.service.driver.format(crate::format::CURRENT);
     node
 }
 
@@ -68,17 +68,17 @@ pub(super) async fn send(
     request: v1::TransactRequest,
 ) -> Result<v1::TransactReply, Box<v1::Error>> {
     let body = v1::pipe_request::Body::Transact(request);
-    let shown = match node.edge.access().version() {
+    let shown = match node.service.access().version() {
         Some(_) => Credentials::secured(Who::User("ada".into()), None),
         None => anybody(),
     };
     match node
-        .edge
+        .service
         .serve(body, RequestContext::alone(&shown, None))
         .await
     {
         Ok(v1::pipe_reply::Body::Transact(reply)) => Ok(reply),
-        other => Err(Box::new(node.edge.error(other.unwrap_err()))),
+        other => Err(Box::new(node.service.error(other.unwrap_err()))),
     }
 }
 
@@ -110,8 +110,8 @@ pub(super) async fn read(node: &Running, keyspace: &str, key: &str) -> String {
 }
 
 fn metric(node: &Running, name: &str) -> u64 {
-    crate::metrics::Health::refresh(&*node.edge, &node.edge.metrics);
-    let page = node.edge.metrics.encode().unwrap();
+    crate::metrics::Health::refresh(&*node.service, &node.service.metrics);
+    let page = node.service.metrics.encode().unwrap();
     let series = page.lines().filter(|it| it.starts_with(name));
     series
         .map(|it| it.rsplit(' ').next().unwrap().parse::<u64>().unwrap())
@@ -120,9 +120,9 @@ fn metric(node: &Running, name: &str) -> u64 {
 
 /// Locks a row as a coordinator does that crashes after its first prepare.
 async fn abandon(node: &Running, key: &[u8]) {
-    let target = crate::wire::target(&node.edge.names(), "profiles").unwrap();
+    let target = crate::wire::target(&node.service.names(), "profiles").unwrap();
     let row = |key: &[u8]| target.any_row(key, b"", None).unwrap();
-    let (started, session, seq) = (node.edge.hlc(), 7, 2);
+    let (started, session, seq) = (node.service.hlc(), 7, 2);
     let prepare = Prepare {
         owner: Owner {
             tag: TransactionTag {
@@ -149,14 +149,14 @@ async fn abandon(node: &Running, key: &[u8]) {
     let mut request = Request::new(
         command,
         Strong,
-        node.edge.driver.monotonic() + Duration::from_secs(60),
+        node.service.driver.monotonic() + Duration::from_secs(60),
     );
     request.request_id = Some(RequestId {
         session,
         seq,
         issued: started,
     });
-    let answer = node.edge.driver.submit(request).await.unwrap().answer;
+    let answer = node.service.driver.submit(request).await.unwrap().answer;
     assert!(matches!(answer, Answer::Intent(IntentAnswer::Prepared(_))));
 }
 
@@ -201,7 +201,8 @@ async fn transactions_on_the_same_rows_need_one_attempt_each() {
 async fn a_cancelled_transaction_leaves_no_locks() {
     let node = start().await;
     let prepared = async {
-        while node.edge.driver.flush().await && metric(&node, "hansa_transaction_intents") == 0 {}
+        while node.service.driver.flush().await && metric(&node, "hansa_transaction_intents") == 0 {
+        }
     };
     let unending = async {
         loop {
@@ -209,8 +210,8 @@ async fn a_cancelled_transaction_leaves_no_locks() {
         }
     };
     tokio::select! { () = prepared => {}, () = unending => {} }
-    node.edge.requests_finished().await;
-    node.edge.driver.flush().await;
+    node.service.requests_finished().await;
+    node.service.driver.flush().await;
     assert_eq!(metric(&node, "hansa_transaction_intents"), 0);
     let rows = commit(&node, many(100, json!({"read": true}))).await.rows;
     assert!(rows.iter().all(|it| it.found && text(it) == text(&rows[0])));
@@ -231,8 +232,8 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
     };
     clear.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
     let cleared = contended(async || {
-        let cleared = node.edge.clear(clear.clone(), None).await;
-        cleared.map_err(|it| Box::new(node.edge.error(it)))
+        let cleared = node.service.clear(clear.clone(), None).await;
+        cleared.map_err(|it| Box::new(node.service.error(it)))
     });
     let (error, _) = tokio::join!(
         contended(async || send(&node, blocked.clone()).await),
@@ -241,19 +242,19 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
     let failed: Vec<_> = error.failed_items.iter().map(|it| it.index).collect();
     assert_eq!((error.applied(), failed), (v1::Applied::No, vec![1]));
 
-    node.edge.requests_finished().await;
-    assert!(node.edge.quiesce(&[KeyspaceId(0)]).await);
+    node.service.requests_finished().await;
+    assert!(node.service.quiesce(&[KeyspaceId(0)]).await);
     assert_eq!(
         rejection(&node, json!([{"key": "b", "put": "x"}])).await,
         "UNKNOWN_KEYSPACE "
     );
     let recovered = async {
-        while node.edge.quiesce(&[KeyspaceId(0)]).await {
+        while node.service.quiesce(&[KeyspaceId(0)]).await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::select! {
-        () = node.edge.recover_transactions() => unreachable!(),
+        () = node.service.recover_transactions() => unreachable!(),
         waited = tokio::time::timeout(Duration::from_secs(60), recovered) => waited.unwrap(),
     }
     let strong = v1::GetRequest {
@@ -261,7 +262,7 @@ async fn an_abandoned_transaction_blocks_writes_and_a_purge_until_it_is_recovere
         ..get("profiles", b"a")
     };
     assert_eq!(
-        node.edge.get(strong, None).await.unwrap().content,
+        node.service.get(strong, None).await.unwrap().content,
         Some(Content::Value("old".into()))
     );
 }
@@ -272,14 +273,14 @@ async fn contended_and_check_report_a_failed_recovery() {
     abandon(&node, b"a").await;
     let mut blocked = request(json!([{"key": "a", "put": "x"}]));
     blocked.options.as_mut().unwrap().deadline_ms = LOCKED_DEADLINE_MS;
-    let reports = node.edge.driver.intents();
+    let reports = node.service.driver.intents();
     let attempt = reports.begin_recovery().await;
     for has_failed in [true, false] {
         reports.end_recovery(&attempt, has_failed);
         let error = contended(async || send(&node, blocked.clone()).await).await;
         assert_eq!(error.message.contains("hansa check"), has_failed);
         let check = node
-            .edge
+            .service
             .check_reply(&Who::Anybody, v1::CheckRequest::default())
             .await
             .unwrap();
@@ -295,7 +296,7 @@ async fn a_repeated_transaction_gets_its_first_outcome() {
     let node = start().await;
     let with_id = |items| {
         let mut request = request(items);
-        request.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+        request.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
         request
     };
     let (take, give) = (
@@ -412,7 +413,7 @@ async fn transactions_that_together_read_more_than_a_group_can_hold_all_commit()
     for result in join_all(calls).await {
         result.unwrap();
     }
-    assert_eq!(node.edge.metrics.memory_rejections.get(), 0);
+    assert_eq!(node.service.metrics.memory_rejections.get(), 0);
 }
 
 #[tokio::test]
@@ -420,11 +421,11 @@ async fn a_retry_that_waits_behind_its_first_call_has_an_unknown_outcome() {
     let node = start().await;
     abandon(&node, b"a").await;
     let mut first = request(json!([{"key": "a", "put": "x"}]));
-    first.options.as_mut().unwrap().request_id = Some(node.edge.new_request_id().unwrap());
+    first.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
     let mut retry = first.clone();
     retry.options.as_mut().unwrap().deadline_ms = 100;
     let retried = async {
-        while !node.edge.has_transactions() {
+        while !node.service.has_transactions() {
             tokio::task::yield_now().await;
         }
         send(&node, retry).await.unwrap_err()
@@ -446,7 +447,7 @@ async fn each_item_of_a_transaction_needs_its_own_permissions() {
         ]"#;
     let mut rules: Rules = toml::from_str(rules).unwrap();
     rules.version = 1;
-    node.edge.access().take(&rules).unwrap();
+    node.service.access().take(&rules).unwrap();
     let own = json!({"key": "own/a", "add": 1});
     for item in [
         json!({"key": "other", "put": "x"}),
@@ -495,7 +496,7 @@ async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
         .unwrap_err();
     assert_eq!(text(error.failed_items[0].current.as_ref().unwrap()), "42");
     let stored = node
-        .edge
+        .service
         .get(get("patients", b"ada"), None)
         .await
         .unwrap()
@@ -514,8 +515,8 @@ async fn transactions_store_ciphertext_and_treat_erased_values_as_absent() {
         step: v1::EraseStep::Destroy.into(),
         ..Default::default()
     };
-    let principal = node.edge.identify(&anybody()).await;
-    node.edge.erase(&principal, erase, None).await.unwrap();
+    let principal = node.service.identify(&anybody()).await;
+    node.service.erase(&principal, erase, None).await.unwrap();
     let erased = async {
         while read(&node, "patients", "ada").await != "absent" {
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -48,9 +48,9 @@ async fn put(node: &Running, key: &str, email: &str) -> Result<Value, &'static s
 
 /// The number of owner rows that have a value.
 async fn owner_rows(node: &Running) -> usize {
-    let keyspace = node.edge.names().keyspace("users").unwrap().0;
+    let keyspace = node.service.names().keyspace("users").unwrap().0;
     let range = owner_range(ShardId { keyspace, index: 0 }, 0..u32::MAX);
-    let (view, mut count) = (node.edge.driver.durable_view().await.unwrap(), 0);
+    let (view, mut count) = (node.service.driver.durable_view().await.unwrap(), 0);
     let mut visit = |key: &[u8], stored: bytes::Bytes| {
         assert!(Row::from_bytes(key.to_vec().into()).unwrap().is_internal());
         count += usize::from(
@@ -205,14 +205,14 @@ async fn unique_index_reports_duplicates_from_before_its_creation_and_from_a_res
 async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
     let node = start().await;
     node.create_index("users", "email", spec()).await;
-    let names = node.edge.names();
+    let names = node.service.names();
     let merger = LateRowMerger {
         dir: Default::default(),
         engine: Engine::Memory,
         keys: None,
         cluster: names.cluster(),
-        region: node.edge.region(),
-        edge: Arc::clone(&node.edge),
+        region: node.service.region(),
+        service: Arc::clone(&node.service),
     };
     let keyspace = names.keyspace("users").unwrap().0;
     let merge = async |key: &str, email: &str, seq| {
@@ -222,7 +222,7 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
         };
         let stamp = Stamp {
             strong_version: 0,
-            hlc: now(&node.edge.driver),
+            hlc: now(&node.service.driver),
             tag: Tag::Entry(Dot { origin, seq }),
         };
         let row = Row::new(keyspace, 1, key.as_bytes(), b"", None).unwrap();
@@ -231,17 +231,17 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
     };
     // Returns whether the index was ready directly after the merges, and the listing after all checks.
     let settle = async || {
-        assert!(node.edge.driver.flush().await);
+        assert!(node.service.driver.flush().await);
         let was_ready = node.listed_index("users", "email").await["ready"] == true;
         node.until(async || node.listed_index("users", "email").await["checking"] == false)
             .await;
-        assert!(node.edge.driver.unchecked_rows().is_empty());
+        assert!(node.service.driver.unchecked_rows().is_empty());
         (was_ready, node.listed_index("users", "email").await)
     };
     merge("a", "x", 1).await;
     assert_eq!(settle().await.1["ready"], true);
     assert_eq!(put(&node, "b", "x").await, Err("NOT_UNIQUE"));
-    let status = node.edge.status_reply(&Who::Anybody);
+    let status = node.service.status_reply(&Who::Anybody);
     assert!(status.index_warnings.is_empty());
 
     // The rows fill more than one page of the queue.
@@ -252,7 +252,7 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
     assert!(!was_ready && listed["ready"] == false);
     assert_eq!(listed["duplicates"].to_string().trim_matches('"'), "150");
     let check = node
-        .edge
+        .service
         .check_reply(&Who::Anybody, v1::CheckRequest::default())
         .await
         .unwrap();
@@ -265,7 +265,7 @@ async fn late_write_owns_its_unique_value_or_is_reported_as_a_duplicate() {
 
 /// The number of times that the check of the only index was started again.
 async fn check_round(node: &Running) -> u32 {
-    let report = node.edge.report(Who::Anybody, ReportParts::Usual).await;
+    let report = node.service.report(Who::Anybody, ReportParts::Usual).await;
     report.unwrap().indexes[0].check_round
 }
 
@@ -325,13 +325,13 @@ async fn a_write_under_an_outdated_catalog_is_planned_again() {
     let node = start().await;
     node.create_index("users", "email", spec()).await;
     put(&node, "a", "x").await.unwrap();
-    let topology = Arc::clone(node.edge.names().topology());
+    let topology = Arc::clone(node.service.names().topology());
     let without_indexes = Arc::new(Configuration::of_files(topology));
     let item = json!({"keyspace": "users", "key": "b", "value": user("x")});
     let items = json!({"items": [{"keyspace": "users", "key": "b", "put": user("x")}]});
     for (name, request) in [("put", item), ("transact", items)] {
         // The core rejects the first plan, and the next status restores the index.
-        node.edge.follow(Arc::clone(&without_indexes)).await;
+        node.service.follow(Arc::clone(&without_indexes)).await;
         assert_eq!(call(&node, name, &request).await, Err("NOT_UNIQUE"));
     }
 }

@@ -22,7 +22,7 @@ async fn a_retried_unique_write_returns_its_own_etag() {
     let mut kv = node.kv().await;
     let new_id = || {
         Some(RequestOptions {
-            request_id: Some(node.edge.new_request_id().unwrap()),
+            request_id: Some(node.service.new_request_id().unwrap()),
             ..Default::default()
         })
     };
@@ -68,7 +68,7 @@ async fn a_retried_unique_write_returns_its_own_etag() {
         let details = status.get_details_error_info().unwrap();
         assert_eq!(details.reason, "CONDITION_FAILED");
         etags.push(details.metadata["etag"].clone());
-        node.until(async || !node.edge.has_transactions()).await;
+        node.until(async || !node.service.has_transactions()).await;
     }
     assert_eq!(etags[0], etags[1]);
 
@@ -108,7 +108,7 @@ async fn a_retry_finds_a_plain_first_attempt_from_before_the_index() {
             ..id.clone()
         })
     };
-    let [applied, lost, conflicting] = [(); 3].map(|()| node.edge.new_request_id().unwrap());
+    let [applied, lost, conflicting] = [(); 3].map(|()| node.service.new_request_id().unwrap());
     let first = kv.put(put("a", "x", Some(applied.clone()))).await;
     let first = first.unwrap().into_inner();
     let spec = json!({"match": [{"source": "/email", "type": "string"}], "unique": true});
@@ -132,6 +132,6 @@ async fn a_retry_finds_a_plain_first_attempt_from_before_the_index() {
     call(&node, "indexes", &drop).await.unwrap();
     let after_drop = kv.put(put("b", "x", retry_of(&lost))).await;
     assert_eq!(after_drop.unwrap().into_inner().etag, etag);
-    let fresh = node.edge.new_request_id().unwrap();
+    let fresh = node.service.new_request_id().unwrap();
     kv.put(put("d", "x", Some(fresh))).await.unwrap();
 }

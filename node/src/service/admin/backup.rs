@@ -41,7 +41,7 @@ use crate::access::Principal;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::BACKUP_PAGE_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::merge::partly_applied;
 use crate::store::{StoreError, View};
 use crate::wire::{self, Target};
@@ -162,10 +162,10 @@ fn rows_of(
     Ok((cluster, rows))
 }
 
-impl Edge {
+impl Service {
     /// Authorizes, audits and serves `Admin.ReadShard`.
     pub(crate) async fn serve_read_shard(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
@@ -183,7 +183,7 @@ impl Edge {
 
     /// Authorizes, audits and serves `Admin.MergePage`.
     pub(crate) async fn serve_merge_page(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::MergePageRequest,
         within: Option<Duration>,
@@ -202,7 +202,7 @@ impl Edge {
 
     /// Reads one shard on a separate thread, as fast as the client consumes the pages.
     pub(crate) async fn read_shard(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         request: v1::ReadShardRequest,
     ) -> Result<Pages, Failure> {
         let target = self.target(&request.keyspace)?;
@@ -240,7 +240,7 @@ impl Edge {
         let view = self.driver.freeze_durably(shard..=shard).await;
         let view = view.map_err(refused)?;
         let (pages, taken) = mpsc::channel(1);
-        let edge = Arc::clone(self);
+        let service = Arc::clone(self);
         let runtime = Handle::current();
         tokio::task::spawn_blocking(move || {
             let _room = room;
@@ -251,7 +251,7 @@ impl Edge {
                     Err(_) => ControlFlow::Break(()),
                 }
             };
-            let cluster = edge.names().cluster();
+            let cluster = service.names().cluster();
             let mut each = |page| send(Ok(page));
             let mut read = match request.undecided {
                 true => read_undecided(&*view, cluster, shard, expiry, &mut each),
@@ -264,7 +264,7 @@ impl Edge {
             if let Err(error) = read {
                 // Ignore a failure to send the error, because the client may have disconnected.
                 let _ = send(Err(
-                    edge.refusal(Failure::from_refusal(cluster, unread(&error)))
+                    service.refusal(Failure::from_refusal(cluster, unread(&error)))
                 ));
             }
         });

@@ -12,14 +12,14 @@ use crate::access::Who;
 use crate::disk::DiskSpace;
 use crate::failure::Failure;
 use crate::health::{Answer, Health, LAG_WARNING, Membership};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::{NOT_SERVED, ReportParts};
 use crate::settings::memory;
 
-impl Edge {
+impl Service {
     /// Returns the health of the cluster and a report for each node.
     pub(crate) async fn check_reply(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         caller: &Who,
         request: v1::CheckRequest,
     ) -> Result<v1::CheckReply, Failure> {
@@ -32,11 +32,11 @@ impl Edge {
         if !request.details && !request.barriers {
             return Ok(evaluate(reports));
         }
-        self.blocking(move |edge| v1::CheckReply {
+        self.blocking(move |service| v1::CheckReply {
             placement: (request.details)
-                .then(|| cluster_placement(&edge.names(), &edge.driver.status(), &reports)),
+                .then(|| cluster_placement(&service.names(), &service.driver.status(), &reports)),
             barriers: match request.barriers {
-                true => edge.weak_write_barriers(&reports),
+                true => service.weak_write_barriers(&reports),
                 false => Vec::new(),
             },
             ..evaluate(reports)
@@ -46,12 +46,12 @@ impl Edge {
 
     /// Returns this node's report, without the state of its files.
     pub(crate) async fn report(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         caller: Who,
         parts: ReportParts,
     ) -> Result<v1::NodeReport, Failure> {
         let indexes = self.index_report(parts).await;
-        self.blocking(move |edge| edge.measure(&caller, indexes))
+        self.blocking(move |service| service.measure(&caller, indexes))
             .await
     }
 

@@ -7,11 +7,11 @@ use hansa_proto::v1;
 use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     pub(crate) async fn compact(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::CompactRequest,
     ) -> Result<v1::CompactReply, Failure> {

@@ -14,15 +14,15 @@ use crate::audit::timestamp;
 use crate::failure::Failure;
 use crate::health::readable_difference;
 use crate::limits::STATUS_INTERVAL;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How long a confirmation waits for the node's status to show the new time. The core first gives its peers 2.5 seconds' notice.
 const ADOPTED_WITHIN: Duration = Duration::from_secs(4);
 
-impl Edge {
+impl Service {
     /// Confirms calendar time, and records the request in the audit log.
     pub(crate) async fn serve_confirm_time(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::ConfirmTimeRequest,
     ) -> Result<v1::ConfirmTimeReply, Failure> {

@@ -24,7 +24,7 @@ use crate::dates::Dates;
 use crate::driver::BudgetPart;
 use crate::failure::Failure;
 use crate::limits::{MEMORY_WAIT_MAX, PAGE_BYTES_MAX, SUBJECTS_AT_ONCE};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::object;
 use crate::store::{StoreError, View};
 use crate::wire;
@@ -44,10 +44,10 @@ struct ConflictQuery {
     now: Hlc,
 }
 
-impl Edge {
+impl Service {
     /// Returns a page of the conflicts that this node detected, limited to rows that the caller may read on this node.
     pub(crate) async fn conflicts(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::ConflictsRequest,
     ) -> Result<v1::ConflictsReply, Failure> {
@@ -84,9 +84,9 @@ impl Edge {
             .await;
         let charge = charge.ok_or_else(|| self.out_of_memory())?;
         let view = self.driver.durable_view().await.map_err(refused)?;
-        let edge = Arc::clone(self);
+        let service = Arc::clone(self);
         // The task holds the charge, because it continues if the client disconnects.
-        let read = move || (edge.conflict_page(&*view, &wanted), charge);
+        let read = move || (service.conflict_page(&*view, &wanted), charge);
         let read = tokio::task::spawn_blocking(read).await;
         let (page, _charge) = read.map_err(|error| unread(&error))?;
         let mut page = page.map_err(|error| unread(&error))?;

@@ -18,12 +18,12 @@ use crate::access::grant::{Need, Verb};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECT_KEY_LEASE;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire;
 
-impl Edge {
+impl Service {
     pub(crate) async fn erase(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::EraseRequest,
         within: Option<Duration>,

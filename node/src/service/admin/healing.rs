@@ -21,7 +21,7 @@ use hansa_consistency::topology::Topology;
 use hansa_proto::v1;
 
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::ReportParts;
 use crate::settings::Names;
 
@@ -96,7 +96,7 @@ fn obstacles(
     reports.iter().filter_map(obstacle).collect()
 }
 
-impl Edge {
+impl Service {
     /// Reports the state of this node's files to a peer. Makes the background verification (`scrub.rs`) check the files unless it has
     /// recently done so.
     pub(crate) fn file_check(&self) -> v1::FileCheck {

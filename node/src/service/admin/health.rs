@@ -11,7 +11,7 @@ use hansa_consistency::request::Level;
 use crate::driver::Condition;
 use crate::limits::STATUS_SILENT_MAX;
 use crate::metrics::{self, Metrics};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// The levels that can be served now, weakest first. A node that is still fetching lost data serves none. An unresponsive disk
@@ -112,7 +112,7 @@ pub(crate) enum NotServing {
     Silent,
 }
 
-impl Edge {
+impl Service {
     /// The levels that can be served now, weakest first. The list is empty only while the node is fetching lost data.
     pub(crate) fn levels(&self) -> Result<Vec<Level>, NotServing> {
         let status = self.driver.status();
@@ -159,7 +159,7 @@ impl Edge {
     }
 }
 
-impl metrics::Health for Edge {
+impl metrics::Health for Service {
     fn serves(&self, level: Level) -> bool {
         self.levels().is_ok_and(|levels| levels.contains(&level))
     }

@@ -10,12 +10,12 @@ use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::REPAIR_BEGINS_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     /// Starts a repair if one is requested, and reports the progress.
     pub(crate) async fn repair(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::RepairRequest,
     ) -> Result<v1::RepairReply, Failure> {

@@ -8,11 +8,11 @@ use hansa_proto::v1;
 
 use crate::failure::Failure;
 use crate::residency::{FullStatement, Statement};
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     pub(crate) async fn statement(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         challenge: u64,
     ) -> Result<v1::ResidencyReply, Failure> {
         let names = &self.names();
@@ -22,7 +22,7 @@ impl Edge {
             .await
             .map_err(|it| Failure::from_refusal(names.cluster(), it))?;
         let keyspaces = self
-            .blocking(move |edge| edge.border().whereabouts(&*view))
+            .blocking(move |service| service.border().whereabouts(&*view))
             .await?;
         let foreign_sites = self.foreign_sites().await?;
         // A reader verifies that the signing certificate was valid at this time.

@@ -6,7 +6,7 @@ use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// Returns the steps that make a lost keyspace available again.
@@ -63,7 +63,7 @@ fn describe(names: &Names, node: NodeId, shards: &[ShardId]) -> Vec<v1::LostKeys
     counts.into_iter().map(lost).collect()
 }
 
-impl Edge {
+impl Service {
     /// The keyspaces that this node could not recover after a data loss.
     pub(in crate::service) fn lost_keyspaces(&self) -> Vec<v1::LostKeyspace> {
         let shards = self.driver.unrecoverable_shards();

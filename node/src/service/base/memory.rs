@@ -7,9 +7,9 @@ use hansa_consistency::unstable::{self, Request};
 use crate::driver::{Budget, BudgetPart, Caller, RequestMemory};
 use crate::failure::Failure;
 use crate::limits::READ_CHARGE_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.base.budget
     }

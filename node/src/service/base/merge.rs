@@ -11,9 +11,9 @@ use hansa_consistency::unstable::{Capability, Command, Reason};
 
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     /// Runs a merge, or an atomic write of merges, so that all later strong operations see it.
     pub(in crate::service) async fn merge_durably(
         &self,

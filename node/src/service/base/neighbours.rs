@@ -7,7 +7,7 @@ use hansa_consistency::key::NodeId;
 use tonic::transport::Channel;
 
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The connections to the peers to which this node has an established link.
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Neighbours {
     }
 }
 
-impl Edge {
+impl Service {
     pub(crate) fn neighbours(&self) -> &Neighbours {
         &self.base.neighbours
     }

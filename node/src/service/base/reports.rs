@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::limits::MESSAGE_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The time in which a peer must send its report. It covers several round trips between regions.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
@@ -50,7 +50,7 @@ impl ReportParts {
 #[derive(Default)]
 pub(super) struct PeerReports(Mutex<Option<(Instant, ReportParts, Vec<v1::NodeReport>)>>);
 
-impl Edge {
+impl Service {
     /// The reports of all peers, which are at most [`REUSED_FOR`] old.
     pub(in crate::service) async fn peer_reports(&self, parts: ReportParts) -> Vec<v1::NodeReport> {
         let mut latest = self.base.reports.0.lock().await;

@@ -14,13 +14,13 @@ use crate::failure::Failure;
 use crate::format::upgrade_needed;
 use crate::greeting::Greeting;
 use crate::limits::MEET_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 
 const UNKNOWN: &str = "this node cannot confirm that the cluster writes the stored format that the request needs, so nothing was \
     applied; try another node, or retry when this node has reached its peers. A new or upgraded cluster switches formats when all of its \
     nodes are running";
 
-impl Edge {
+impl Service {
     /// Returns the node's handshake state, or `None` if the peer port is not being served.
     pub(crate) fn greeting(&self) -> Option<Arc<Greeting>> {
         self.base.greeting.get().and_then(Weak::upgrade)
@@ -32,8 +32,8 @@ impl Edge {
     }
 
     /// Whether this node knows that the cluster allows the capability. If so, a request that is submitted afterward finds this node's core
-    /// in a format that allows it. Use this to choose an encoding. To reject a request, use [`Edge::try_allows`], because `false` can also
-    /// mean that this node does not know the format.
+    /// in a format that allows it. Use this to choose an encoding. To reject a request, use [`Service::try_allows`], because `false` can
+    /// also mean that this node does not know the format.
     pub(in crate::service) fn allows(&self, capability: Capability) -> bool {
         self.greeting().is_some_and(|it| it.allows(capability))
     }
@@ -53,7 +53,7 @@ impl Edge {
             .ok_or_else(|| Failure::rejected(Reason::NotHere, UNKNOWN))
     }
 
-    /// Like [`Edge::try_allows`], but a node that has just started waits for its peers, for at most half of the time until `deadline`.
+    /// Like [`Service::try_allows`], but a node that has just started waits for its peers, for at most half of the time until `deadline`.
     pub(in crate::service) async fn await_allows(
         &self,
         capability: Capability,
@@ -73,7 +73,7 @@ impl Edge {
         self.try_allows(capability)
     }
 
-    /// Rejects a request as invalid unless the cluster allows the capability. Waits like [`Edge::await_allows`].
+    /// Rejects a request as invalid unless the cluster allows the capability. Waits like [`Service::await_allows`].
     pub(in crate::service) async fn require_capability(
         &self,
         capability: Capability,

@@ -27,7 +27,7 @@ use crate::access::{Credentials, Principal};
 use crate::driver::{RequestMemory, plain};
 use crate::failure::Failure;
 use crate::limits::{MEMORY_WAIT_MAX, READ_CHARGE_BYTES_MAX};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{COUNTERS_MAX, ROWS_AT_ONCE, keyed};
 use crate::wire::{self, Target};
@@ -82,7 +82,7 @@ fn check_counters(target: Target, request: &v1::DownloadRequest) -> Result<(), F
     Ok(())
 }
 
-impl Edge {
+impl Service {
     /// Serves `Sites.Download`. The caller's permission is checked again before the reply is sent.
     pub(crate) async fn serve_download(
         &self,

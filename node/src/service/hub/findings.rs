@@ -14,7 +14,7 @@ use crate::access::{BlockedUploads, ForeignUser, Principal};
 use crate::failure::Failure;
 use crate::lock::lock;
 use crate::residency::permits;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::ROWS_AT_ONCE;
 use crate::settings::Names;
 use crate::wire;
@@ -95,7 +95,7 @@ fn upload_warnings(blocked: &BlockedUploads, before: &BlockedUploads) -> Vec<Str
     .collect()
 }
 
-impl Edge {
+impl Service {
     /// A warning for each reason why sites cannot upload or download, although they reach this hub.
     pub(in crate::service) fn site_warnings(&self) -> Vec<String> {
         let (names, version) = (self.names(), self.access().version());

@@ -8,7 +8,7 @@ use hansa_consistency::sites::{
 use hansa_consistency::unstable::Capability;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::messages::Convert as _;
 
 /// The value of `HubKeyspace.id` until the keyspace is restored.
@@ -16,7 +16,7 @@ pub(super) fn hub_keyspace_id(cluster: &str, id: KeyspaceId) -> u64 {
     xxh3_64_with_seed(cluster.as_bytes(), id.0.into()).max(1)
 }
 
-impl Edge {
+impl Service {
     /// Whether restores can be recorded. A node that does not know assumes so, which at worst makes a site wait.
     fn records_restores(&self) -> bool {
         self.try_allows(Capability::RestoreRecords).unwrap_or(true)

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::keyspace::hub_keyspace_id;
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::messages::{Convert, mirror};
 
 /// A site counts as offline after it has missed about three contacts, in milliseconds.
@@ -139,7 +139,7 @@ fn row(name: &str) -> Result<Row, Failure> {
     row.map_err(|error| Failure::internal(error.to_string()))
 }
 
-impl Edge {
+impl Service {
     /// Reads a site's record. Also returns the condition for a compare-and-set that replaces it.
     pub(super) async fn upload_record(
         &self,
@@ -168,7 +168,7 @@ impl Edge {
 
 /// The register with the record of one site.
 pub(super) struct RecordRegister {
-    pub(super) edge: Arc<Edge>,
+    pub(super) service: Arc<Service>,
     pub(super) name: String,
     pub(super) deadline: Duration,
 }
@@ -178,7 +178,7 @@ impl RecordHost for RecordRegister {
     type Version = Expect;
 
     async fn read_record(&self) -> Result<(sites::UploadRecord, Expect), Failure> {
-        self.edge
+        self.service
             .upload_record(&self.name, Level::Strong, self.deadline)
             .await
     }
@@ -191,7 +191,7 @@ impl RecordHost for RecordRegister {
         let value = encode(record).map_err(|error| Failure::internal(error.to_string()))?;
         let write = Command::CompareAndSet(row(&self.name)?, expected, Some(value.into()));
         match self
-            .edge
+            .service
             .execute(plain(write, Level::Strong, 0, self.deadline))
             .await
         {

@@ -24,7 +24,7 @@ use crate::access::Principal;
 use crate::access::grant::Verb;
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::merge::partly_applied;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{ROWS_AT_ONCE, one_write};
@@ -37,25 +37,25 @@ const REJECTIONS: [&str; 4] = ["SITE_DIVERGED", "ACCESS_DENIED", "RESIDENCY", "I
 
 /// The host of one upload.
 struct Upload {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     user: Principal,
     record: RecordRegister,
 }
 
-impl Edge {
+impl Service {
     /// Serves `Sites.Upload`. The page is completed even if the site disconnects, so that only the failure of a node leaves it unrecorded.
     pub(crate) async fn serve_upload(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         user: Principal,
         request: v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
         let record = RecordRegister {
-            edge: Arc::clone(self),
+            service: Arc::clone(self),
             name: user.name.to_string(),
             deadline: self.after(APPLY_WITHIN),
         };
         let upload = Upload {
-            edge: Arc::clone(self),
+            service: Arc::clone(self),
             user,
             record,
         };
@@ -70,14 +70,14 @@ impl Upload {
         &self,
         request: v1::UploadRequest,
     ) -> Result<v1::UploadReply, Failure> {
-        let (edge, user) = (&self.edge, &self.user);
+        let (service, user) = (&self.service, &self.user);
         let name = request.page.as_ref().map(|it| it.keyspace.clone());
         let applied = user.caller.scope(self.apply(request)).await;
-        let keyspace = name.and_then(|name| edge.names().keyspace(&name).map(|it| it.0));
+        let keyspace = name.and_then(|name| service.names().keyspace(&name).map(|it| it.0));
         let outcome = applied.as_ref().map_or_else(|it| it.reason, |_| "ok");
-        edge.count(user, "upload", keyspace, outcome);
+        service.count(user, "upload", keyspace, outcome);
         if REJECTIONS.contains(&outcome) {
-            edge.metrics.sites.count_rejection(&user.name, outcome);
+            service.metrics.sites.count_rejection(&user.name, outcome);
         }
         applied.map(|applied_ms| v1::UploadReply { applied_ms })
     }
@@ -103,7 +103,7 @@ impl Upload {
 
     async fn read_version(&self, row: Row, level: Level) -> Result<(Row, HubVersion), Failure> {
         let read = plain(Command::Get(row.clone()), level, 0, self.record.deadline);
-        let version = self.edge.read_within_budget(read, |it| match it.answer {
+        let version = self.service.read_within_budget(read, |it| match it.answer {
             Answer::Read { found, etag, .. } => HubVersion::new(&found, &etag),
             _ => HubVersion::default(),
         });
@@ -111,7 +111,7 @@ impl Upload {
     }
 
     async fn merge_group(&self, group: Vec<(Row, State)>) -> Result<(), Failure> {
-        let (names, first) = (self.edge.names(), group[0].0.clone());
+        let (names, first) = (self.service.names(), group[0].0.clone());
         let policy = names
             .topology()
             .keyspace(first.shard().keyspace)
@@ -122,7 +122,7 @@ impl Upload {
             .into_iter()
             .map(|(row, state)| Command::Merge(row, cluster, state))
             .collect();
-        self.edge
+        self.service
             .merge_durably(policy, self.record.deadline, one_write(first, merges))
             .await
     }
@@ -148,21 +148,21 @@ impl RecordHost for Upload {
 impl HubHost for Upload {
     fn check_link(&self, request: &UploadRequest) -> Result<Option<HubKeyspace>, Failure> {
         let (keyspace, known) = (&request.page.keyspace, request.hub_keyspace_id);
-        self.edge
+        self.service
             .check_link(&self.user, &request.name, keyspace, known)
     }
 
     fn counter_keyspace(&self, name: &str) -> Option<KeyspaceId> {
-        let names = self.edge.names();
+        let names = self.service.names();
         let keyspace = names.keyspace(name)?;
         (keyspace.1.value_type == ValueType::Counter).then_some(keyspace.0)
     }
 
     fn placement(&self, keyspace: &str, key: &[u8]) -> Result<Placement, Failure> {
         let target = self
-            .edge
+            .service
             .linked_target(&self.user, Verb::Upload, keyspace, key)?;
-        let names = self.edge.names();
+        let names = self.service.names();
         let policy = names
             .topology()
             .keyspace(target.id)
@@ -194,14 +194,14 @@ impl HubHost for Upload {
     }
 
     fn hlc(&self) -> Hlc {
-        self.edge.hlc()
+        self.service.hlc()
     }
 
     fn wall_ms(&self) -> u64 {
-        self.edge.driver.now().wall_ms
+        self.service.driver.now().wall_ms
     }
 
     fn allows(&self, capability: Capability) -> bool {
-        self.edge.allows(capability)
+        self.service.allows(capability)
     }
 }

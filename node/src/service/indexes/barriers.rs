@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::AppliedCatalog;
 use super::progress::{ClusterProgress, NodeProgress, by_node, holders};
 use crate::driver::BarrierReports;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::UNREACHABLE;
 use crate::settings::Names;
 
@@ -108,7 +108,7 @@ fn explain(
     awaited.into_iter().map(describe).collect()
 }
 
-impl Edge {
+impl Service {
     /// This node's reports for all `strong_only` keyspaces, or else only for those whose check has not ended.
     pub(super) async fn local_barriers(&self, wants_all: bool) -> BarrierReports {
         let mut keyspaces = match wants_all {

@@ -9,13 +9,13 @@ use hansa_consistency::unstable::Capability;
 use super::Catalog;
 use crate::failure::Failure;
 use crate::format::upgrade_needed;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     /// Proposes the result of `edit` until it is in effect on this node. `edit` returns whether it has changed the catalog, and so does
     /// this function. Even an empty or rejected change makes a proposal, to confirm that this node knew the newest catalog.
     pub(in crate::service) async fn change_catalog(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         mut edit: impl FnMut(&mut Catalog) -> Result<bool, Failure>,
     ) -> Result<bool, Failure> {
         let mut turn = self.lock_for_change().await?;

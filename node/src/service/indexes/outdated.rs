@@ -17,7 +17,7 @@ use hansa_consistency::unstable::Reason;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::ReportParts;
 
 /// The pause before a write is planned again under the same catalog. A forwarded write can be rejected although its catalog is current.
@@ -48,7 +48,7 @@ fn not_applied_yet() -> Failure {
     outdated("it has not applied the cluster's newest configuration yet")
 }
 
-impl Edge {
+impl Service {
     /// Whether the catalog in effect is at least as new as the catalog in `status`.
     fn has_catalog_of(&self, status: &Status) -> bool {
         let applied = self.applied_catalog();

@@ -13,7 +13,7 @@ use super::catalog::with_parts;
 use super::stores::Conflict;
 use crate::driver::BarrierReports;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::{ReportParts, UNREACHABLE};
 use crate::settings::Names;
 use crate::wire;
@@ -113,7 +113,7 @@ fn node_state(
     state
 }
 
-impl Edge {
+impl Service {
     /// A report with only the fields about indexes and barriers.
     pub(in crate::service) async fn index_report(&self, parts: ReportParts) -> v1::NodeReport {
         let barriers = self.local_barriers(parts == ReportParts::AllBarriers).await;

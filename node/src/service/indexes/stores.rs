@@ -8,7 +8,7 @@ use hansa_consistency::key::NodeId;
 use super::catalog::{Catalog, Definition};
 use super::progress::holders;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 use crate::store::Engine;
 
@@ -138,7 +138,7 @@ fn check_placement(
     Ok(())
 }
 
-impl Edge {
+impl Service {
     /// The settings of this node, or the settings that a peer has last reported.
     pub(super) fn store_settings(&self, node: NodeId) -> StoreSettings {
         if node == self.node {

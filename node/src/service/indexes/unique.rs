@@ -44,7 +44,7 @@ use self::check::{Check, Wait};
 use self::wrong_types::Sightings;
 use super::AppliedCatalog;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// How far the request ID of a concurrent write can be ahead of this node's clock. It covers the skew between clocks, and the time in which
@@ -57,7 +57,7 @@ const PAGE_WITHIN: Duration = Duration::from_secs(20);
 /// The pause after a failed page.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// The part of an [`Edge`] that enforces unique indexes.
+/// The part of a [`Service`] that enforces unique indexes.
 #[derive(Default)]
 pub(super) struct UniqueState {
     /// The checks that this node runs.
@@ -99,9 +99,9 @@ pub(in crate::service) fn checked_row(request: &Request) -> Option<&Row> {
     }
 }
 
-impl Edge {
+impl Service {
     /// Runs this node's checks for duplicates until the future is dropped.
-    pub(crate) async fn check_unique_indexes(self: &Arc<Edge>) {
+    pub(crate) async fn check_unique_indexes(self: &Arc<Service>) {
         tokio::join!(
             self.check_existing_rows(),
             self.check_queued_rows(),

@@ -25,7 +25,7 @@ use super::progress::{Holders, holders};
 use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::UNREACHABLE;
 use crate::wire;
 
@@ -97,7 +97,7 @@ fn unchecked(error: &str) -> v1::PeerVerifyIndexReply {
     }
 }
 
-impl Edge {
+impl Service {
     /// Checks the page that the request's token selects.
     pub(super) async fn verify_index(
         &self,

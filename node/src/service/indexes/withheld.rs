@@ -16,9 +16,9 @@ use super::AppliedCatalog;
 use super::catalog::{Definition, with_parts};
 use super::stores::{Conflict, StoreSettings, live_definitions};
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 
-/// The part of an [`Edge`] that decides which indexes to withhold.
+/// The part of a [`Service`] that decides which indexes to withhold.
 #[derive(Default)]
 pub(super) struct WithheldState {
     /// The indexes that the store had at startup, in the keyspaces of which it had shards.
@@ -33,7 +33,7 @@ fn entry_conflict(store: StoreSettings, definition: &Definition) -> Option<Confl
     conflict.filter(|it| *it == Conflict::TooLong || definition.orders_by_value())
 }
 
-impl Edge {
+impl Service {
     /// The first call precedes the first list of indexes that the core receives.
     fn inherited_indexes(&self) -> &BTreeSet<IndexId> {
         self.indexes.withheld.inherited.get_or_init(|| {

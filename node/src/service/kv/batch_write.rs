@@ -38,7 +38,7 @@ use crate::access::Principal;
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::parts::part_for;
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::settings::Names;
@@ -85,7 +85,7 @@ struct Item<'a> {
     visible: Visible,
 }
 
-impl Edge {
+impl Service {
     /// The weakest default level for writes among a keyspace and its parts.
     pub(in crate::service) fn weakest_write_level(&self, names: &Names, id: KeyspaceId) -> Level {
         let all = names.parts(id).map(|(part, _)| part).chain([id]);
@@ -97,7 +97,7 @@ impl Edge {
     }
 
     pub(in crate::service) async fn batch_write(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         names: &Names,
         request: v1::BatchWriteRequest,
@@ -291,7 +291,7 @@ impl Edge {
     /// The batch runs in its own task, which is aborted if this future is dropped. A `Pipe` does not poll its requests while its client
     /// reads no replies, and such a client must not keep the turn from other clients.
     async fn run_batch(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         requests: Vec<Request>,
         units: usize,
         deadline: Duration,
@@ -303,15 +303,15 @@ impl Edge {
         if left.is_zero() {
             return Err(Failure::rejected(Reason::DeadlineExceeded, NO_TIME_LEFT));
         }
-        let (edge, mut task) = (Arc::clone(self), JoinSet::new());
+        let (service, mut task) = (Arc::clone(self), JoinSet::new());
         task.spawn(Caller::current().scope(async move {
             // A batch that started just before its deadline would end with unknown outcomes.
-            let _turn = edge
+            let _turn = service
                 .kv
                 .batch_writes
                 .wait_for_turn(&requests, units, left / 2)
                 .await?;
-            Ok(edge.execute_batch(requests).await)
+            Ok(service.execute_batch(requests).await)
         }));
         match task.join_next().await {
             Some(Ok(results)) => results,
@@ -319,7 +319,7 @@ impl Edge {
         }
     }
 
-    /// Like `Edge::execute` for each request. Only sites and strong writes, which a unique index may cover, need separate handling.
+    /// Like `Service::execute` for each request. Only sites and strong writes, which a unique index may cover, need separate handling.
     async fn execute_batch(&self, requests: Vec<Request>) -> Results {
         if self.link.get().is_none() && requests.iter().all(|it| it.level != Level::Strong) {
             return self.submit_items(&requests).await;

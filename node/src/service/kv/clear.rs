@@ -13,10 +13,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::TransportTimeout;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::{self, Target};
 
-impl Edge {
+impl Service {
     pub(crate) async fn clear(
         &self,
         request: v1::ClearRequest,

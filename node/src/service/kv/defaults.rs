@@ -5,11 +5,11 @@ use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::Target;
 use crate::wire::request_ids::{has_attempt_number, is_after};
 
-impl Edge {
+impl Service {
     /// Rejects a retried write whose first attempt used the default level, unless that level is known for certain. Only the node
     /// that received the first attempt knows the level, and only if its default has not changed since.
     pub(super) fn check_default_unchanged(

@@ -14,7 +14,7 @@ use crate::access::Principal;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
 use crate::limits::OVERLAP_STEP;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::parts;
 use crate::wire;
 
@@ -26,7 +26,7 @@ struct Elements {
     header: Option<v1::ReplyHeader>,
 }
 
-impl Edge {
+impl Service {
     pub(in crate::service) async fn overlap(
         &self,
         principal: &Principal,

@@ -10,7 +10,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::QueriedIndex;
 use crate::settings::Names;
 use crate::wire;
@@ -79,7 +79,7 @@ pub(crate) fn homes(names: &Names) -> Vec<v1::Home> {
 }
 
 /// Replaces the keyspace in a request with the part that stores its key. Batches and overlaps route each key themselves, and
-/// index queries use `Edge::route_index_query`.
+/// index queries use `Service::route_index_query`.
 pub(in crate::service) fn route(
     names: &Names,
     body: &mut RequestBody,
@@ -188,7 +188,7 @@ fn route_scan(names: &Names, scan: &mut v1::ScanRequest) -> Result<Option<PartCu
     route_page(names, &all, paged).map(Some)
 }
 
-impl Edge {
+impl Service {
     /// Routes an index query, and returns the index of the part that it reads.
     pub(in crate::service) fn route_index_query(
         &self,

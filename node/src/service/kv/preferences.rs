@@ -22,7 +22,7 @@ use hansa_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::{self, Options, Wish};
 
 /// The time that a session read may take, beyond an eventual read, before it counts as waiting.
@@ -69,7 +69,7 @@ enum WishState {
     Missed(Failure),
 }
 
-impl Edge {
+impl Service {
     /// The reply header of a completed read.
     pub(super) fn read_header(&self, served: &ServedRead) -> v1::ReplyHeader {
         let mut header = self.header_at(served.level, &served.reply);

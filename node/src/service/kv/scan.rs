@@ -36,7 +36,7 @@ use self::token::Position;
 use super::bundle;
 use crate::failure::Failure;
 use crate::limits::{MESSAGE_BYTES_MAX, PAGE_BYTES_MAX, PAGE_ROWS_DEFAULT, PIPE_REPLY_BYTES};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::{Projection, common_prefix};
 use crate::wire::{self, Options, Target};
 
@@ -73,7 +73,7 @@ struct Page {
     next: Option<Position>,
 }
 
-impl Edge {
+impl Service {
     /// Serves a client's scan.
     pub(crate) async fn scan(
         &self,

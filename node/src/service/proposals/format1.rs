@@ -12,7 +12,7 @@ use hansa_consistency::request::Level;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::service::security::documents::Document;
-use crate::service::{Edge, now};
+use crate::service::{Service, now};
 use crate::wire;
 
 impl Document for Chosen {
@@ -30,22 +30,22 @@ impl Document for Chosen {
         self.to_bytes().into()
     }
 
-    fn applied(edge: &Edge) -> u64 {
-        edge.default_levels().version()
+    fn applied(service: &Service) -> u64 {
+        service.default_levels().version()
     }
 
-    fn known(edge: &Edge) -> Chosen {
-        edge.default_levels().chosen()
+    fn known(service: &Service) -> Chosen {
+        service.default_levels().chosen()
     }
 
-    fn take(&self, edge: &Edge) -> io::Result<()> {
-        edge.default_levels().take(self, || now(&edge.driver))
+    fn take(&self, service: &Service) -> io::Result<()> {
+        service.default_levels().take(self, || now(&service.driver))
     }
 }
 
-impl Edge {
+impl Service {
     /// Polls the register until a configuration contains the default levels.
-    pub(in crate::service) async fn poll_levels_of_format_1(self: Arc<Edge>) {
+    pub(in crate::service) async fn poll_levels_of_format_1(self: Arc<Service>) {
         let mut versions = self.watch_configuration();
         let has_them = |it: &Option<Arc<Configuration>>| {
             it.as_ref().is_some_and(|it| !it.default_levels.is_empty())

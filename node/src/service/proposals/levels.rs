@@ -6,12 +6,12 @@ use hansa_consistency::configuration::Configuration;
 
 use crate::defaults::Chosen;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     /// The default levels on which a change of the configuration `known` must be based.
     pub(in crate::service) async fn newest_levels(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         known: Option<&Configuration>,
     ) -> Result<Chosen, Failure> {
         let decided = match known.and_then(levels_in) {
@@ -19,7 +19,9 @@ impl Edge {
             None => self.levels_of_format_1().await?,
         };
         // This node may have read newer levels from the register before it learned of the first configuration.
-        let own = self.blocking(|edge| edge.default_levels().chosen()).await?;
+        let own = self
+            .blocking(|service| service.default_levels().chosen())
+            .await?;
         Ok(match own.version > decided.version {
             true => own,
             false => decided,

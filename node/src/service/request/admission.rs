@@ -16,14 +16,14 @@ use crate::audit::subject::AuditSubject;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 use crate::wire::request_ids::has_attempt_number;
 
 /// A request in progress. Dropping it records the request in the audit log, with the outcome `abandoned` unless [`Admission::end`] was
 /// called. It can own or borrow the node and the caller.
-pub(super) struct Admission<E: Deref<Target = Edge>, P: Borrow<Principal>> {
-    edge: E,
+pub(super) struct Admission<E: Deref<Target = Service>, P: Borrow<Principal>> {
+    service: E,
     principal: P,
     command: &'static str,
     keyspace: Option<KeyspaceId>,
@@ -35,19 +35,19 @@ pub(super) struct Admission<E: Deref<Target = Edge>, P: Borrow<Principal>> {
     began: Instant,
 }
 
-impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Admission<E, P> {
+impl<E: Deref<Target = Service>, P: Borrow<Principal>> Admission<E, P> {
     /// Counts the request as in progress. This precedes [`Admission::check_open`], so if an operator drains the node concurrently, either
     /// the drain counts the request, or the request is rejected.
     pub(super) fn begin(
-        edge: E,
+        service: E,
         principal: P,
         command: &'static str,
         keyspace: Option<KeyspaceId>,
         level: v1::Level,
     ) -> Admission<E, P> {
-        edge.requests.serving.fetch_add(1, Ordering::SeqCst);
+        service.requests.serving.fetch_add(1, Ordering::SeqCst);
         Admission {
-            edge,
+            service,
             principal,
             command,
             keyspace,
@@ -65,9 +65,9 @@ impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Admission<E, P> {
         names: &Names,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
-        match self.edge.check_accepts_clients() {
-            Err(closed) if !self.edge.is_retry_of_local_attempt(options) => Err(closed),
-            _ => self.edge.check_not_witness(names),
+        match self.service.check_accepts_clients() {
+            Err(closed) if !self.service.is_retry_of_local_attempt(options) => Err(closed),
+            _ => self.service.check_not_witness(names),
         }
     }
 
@@ -75,18 +75,18 @@ impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Admission<E, P> {
     pub(super) fn end(mut self, outcome: &'static str) -> Duration {
         self.outcome = outcome;
         let (labels, took) = ((self.command, level_name(self.level)), self.began.elapsed());
-        self.edge
+        self.service
             .metrics
             .operation(self.keyspace, labels, outcome, took);
         took
     }
 }
 
-impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Drop for Admission<E, P> {
+impl<E: Deref<Target = Service>, P: Borrow<Principal>> Drop for Admission<E, P> {
     fn drop(&mut self) {
         let principal: &Principal = self.principal.borrow();
-        self.edge.requests.serving.fetch_sub(1, Ordering::SeqCst);
-        self.edge.count_with(
+        self.service.requests.serving.fetch_sub(1, Ordering::SeqCst);
+        self.service.count_with(
             principal,
             self.command,
             self.keyspace,
@@ -96,7 +96,7 @@ impl<E: Deref<Target = Edge>, P: Borrow<Principal>> Drop for Admission<E, P> {
     }
 }
 
-impl Edge {
+impl Service {
     /// Records a request for data that a transport has rejected before decoding it, and returns its error. `keyspace` may be empty.
     pub(crate) fn reject_undecoded(
         &self,

@@ -18,7 +18,7 @@ use crate::driver::{Caller, Charge};
 use crate::failure::Failure;
 use crate::limits::{INLINE_PARSE_BYTES_MAX, REQUEST_BASE_BYTES, SMALL_BODY_BYTES_MAX};
 use crate::parsing;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The format of a body, which determines the memory that its request takes.
 pub(crate) trait Encoding: Copy + Send + Sync + 'static {
@@ -59,7 +59,7 @@ enum Hold<'a> {
 
 /// A request whose body has not been admitted yet.
 pub(crate) struct Arrival<'a, E> {
-    pub(crate) edge: &'a Edge,
+    pub(crate) service: &'a Service,
     pub(crate) shown: &'a Credentials,
     /// The caller whose share of the budget is charged.
     pub(crate) caller: Caller,
@@ -141,15 +141,15 @@ impl<'a, E: Encoding> Arrival<'a, E> {
 
     /// Takes the memory into which a large body is read.
     async fn reserve(&self, length: usize) -> Result<Hold<'a>, BodyError<E::Error>> {
-        let (edge, estimate): (&'a Edge, _) = (self.edge, self.estimate(length));
+        let (service, estimate): (&'a Service, _) = (self.service, self.estimate(length));
         if !self.shares_window {
             let charge = self.charge(Hold::Nothing, estimate, 0).await?;
             return Ok(Hold::Estimate(charge));
         }
-        let charge = edge.budget().try_admit(self.caller, estimate);
+        let charge = service.budget().try_admit(self.caller, estimate);
         charge
             .map(Hold::Estimate)
-            .or_else(|| edge.budget().try_buffer(length).map(Hold::Buffer))
+            .or_else(|| service.budget().try_buffer(length).map(Hold::Buffer))
             .ok_or_else(|| self.out_of_memory())
     }
 
@@ -184,7 +184,7 @@ impl<'a, E: Encoding> Arrival<'a, E> {
             Hold::Buffer(permit) => drop(permit),
             Hold::Nothing => {}
         }
-        let budget = self.edge.budget();
+        let budget = self.service.budget();
         if let Some(charge) = budget.try_admit(self.caller, bytes) {
             return Ok(charge);
         }
@@ -201,6 +201,6 @@ impl<'a, E: Encoding> Arrival<'a, E> {
     }
 
     fn out_of_memory(&self) -> BodyError<E::Error> {
-        BodyError::Unavailable(self.edge.out_of_memory())
+        BodyError::Unavailable(self.service.out_of_memory())
     }
 }

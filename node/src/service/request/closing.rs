@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse};
 use tokio::sync::watch;
 
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How often a node that shuts down checks whether its requests have finished.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -57,7 +57,7 @@ impl Future for CloseSignal {
     }
 }
 
-impl Edge {
+impl Service {
     /// Returns when all requests from clients and peers have been answered, and transactions have unlocked their rows.
     /// The caller must apply a timeout.
     pub(crate) async fn requests_finished(&self) {

@@ -23,11 +23,11 @@ use tokio::time::timeout;
 use crate::driver::RequestMemory;
 use crate::failure::Failure;
 use crate::limits::READ_CHARGE_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::wire;
 
-impl Edge {
+impl Service {
     /// Serves a compare-and-set. If its condition fails, the error has the current value, unless time or memory for it is lacking.
     pub(super) async fn compare_and_set_or_read(
         &self,

@@ -8,7 +8,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::command::{Command, ImplicitLevel};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 use crate::wire;
 
@@ -40,7 +40,7 @@ impl Description {
     }
 }
 
-impl Edge {
+impl Service {
     /// Describes a request that has been routed to its keyspace.
     pub(super) fn describe_request(
         &self,

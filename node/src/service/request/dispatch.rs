@@ -17,15 +17,15 @@ use super::repeated;
 use super::serve::{Call, spend};
 use crate::dates::Dates;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::service::kv::projection::Projection;
 use crate::wire;
 
-impl Edge {
+impl Service {
     /// Serves an authorized request.
     pub(super) fn run_call<'a>(
-        self: &'a Arc<Edge>,
+        self: &'a Arc<Service>,
         call: &'a Call<'_>,
         body: RequestBody,
         within: TransportTimeout,
@@ -38,7 +38,7 @@ impl Edge {
 
     /// Serves a call that may be limited to some fields (`projection.rs`).
     async fn call_projected(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: &Call<'_>,
         mut body: RequestBody,
         within: TransportTimeout,
@@ -64,7 +64,7 @@ impl Edge {
     }
 
     fn call_unprojected<'a>(
-        self: &'a Arc<Edge>,
+        self: &'a Arc<Service>,
         call: &'a Call<'_>,
         body: RequestBody,
         within: TransportTimeout,
@@ -81,7 +81,7 @@ impl Edge {
 
     /// Serves a call for a keyspace whose values may be encrypted.
     pub(super) fn call_handler<'a>(
-        self: &'a Arc<Edge>,
+        self: &'a Arc<Service>,
         call: &'a Call<'_>,
         body: RequestBody,
         within: TransportTimeout,
@@ -102,7 +102,7 @@ impl Edge {
     /// Serves a call for a keyspace in which each partition key has its own encryption key (`security/encrypted.rs`). The time to look up
     /// the encryption keys counts against the deadline.
     async fn call_encrypted(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         id: KeyspaceId,
         call: &Call<'_>,
         mut body: RequestBody,
@@ -122,7 +122,7 @@ impl Edge {
 
     /// Calls the handler. Only the handlers of single rows are not boxed.
     async fn dispatch(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: &Call<'_>,
         body: RequestBody,
         within: TransportTimeout,

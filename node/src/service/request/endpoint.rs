@@ -35,13 +35,13 @@ use crate::dates::Dates;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
 use crate::limits::MEET_WITHIN;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 use crate::wire;
 
 /// The handle through which an endpoint uses its node.
 #[derive(Clone)]
-pub struct LocalNode(pub(crate) Arc<Edge>);
+pub struct LocalNode(pub(crate) Arc<Service>);
 
 /// An identified client of an endpoint.
 #[derive(Clone)]
@@ -72,7 +72,7 @@ pub struct KeyspaceFacts {
 }
 
 /// An admitted item of a request. Dropping it records its outcome, which is `abandoned` unless [`Admitted::end`] was called.
-pub struct Admitted(Admission<Arc<Edge>, Principal>);
+pub struct Admitted(Admission<Arc<Service>, Principal>);
 
 impl Admitted {
     /// Records the outcome: `ok`, or the reason of an error.
@@ -186,11 +186,11 @@ impl LocalNode {
         if let Some(client) = self.check_key(extensions, key_id, verify).await? {
             return Ok(client);
         }
-        let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
-        let signed = edge.identify_now(&connection.signed_with(key_id));
+        let (service, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
+        let signed = service.identify_now(&connection.signed_with(key_id));
         if let Some(denial) = signed.denial() {
             let failure = Failure::from(denial.clone());
-            edge.count(&signed, "authenticate", None, failure.reason);
+            service.count(&signed, "authenticate", None, failure.reason);
             return Err(failure.into());
         }
         Ok(Client(signed))
@@ -204,20 +204,22 @@ impl LocalNode {
         key_id: &str,
         verify: impl FnOnce(&str) -> Result<(), E>,
     ) -> Result<Option<Client>, E> {
-        let (edge, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
-        edge.wait_after_startup(MEET_WITHIN, has_met_peers).await;
-        let unsigned = edge.identify(&connection).await;
-        if !edge.has_rules() {
-            let checked = edge.require(&unsigned, "authenticate", Need::to(Verb::Status));
+        let (service, connection) = (&self.0, Credentials::of(extensions, &HeaderMap::new()));
+        service.wait_after_startup(MEET_WITHIN, has_met_peers).await;
+        let unsigned = service.identify(&connection).await;
+        if !service.has_rules() {
+            let checked = service.require(&unsigned, "authenticate", Need::to(Verb::Status));
             return Ok(checked.map(|()| Some(Client(unsigned)))?);
         }
-        let secret = edge
-            .access()
-            .secret_of(key_id, &connection, self.dates().for_credentials());
+        let secret =
+            service
+                .access()
+                .secret_of(key_id, &connection, self.dates().for_credentials());
         let verified = secret
             .map_err(|it| Failure::from(it).into())
             .and_then(|it| verify(&it));
-        verified.inspect_err(|_| edge.count(&unsigned, "authenticate", None, "UNAUTHENTICATED"))?;
+        verified
+            .inspect_err(|_| service.count(&unsigned, "authenticate", None, "UNAUTHENTICATED"))?;
         Ok(None)
     }
 
@@ -247,7 +249,7 @@ impl LocalNode {
         key: &[u8],
         verbs: &[Verb],
     ) -> Result<Admitted, Failure> {
-        let (edge, names, principal) = (&self.0, self.0.names(), &client.0);
+        let (service, names, principal) = (&self.0, self.0.names(), &client.0);
         let id = self
             .keyspace_id(&names, keyspace)
             .inspect_err(|it| self.audit(client, command, None, &subject, it.reason))?;
@@ -256,7 +258,7 @@ impl LocalNode {
             other => other,
         };
         let mut admission = Admission::begin(
-            Arc::clone(edge),
+            Arc::clone(service),
             principal.clone(),
             command,
             Some(id),
@@ -265,14 +267,14 @@ impl LocalNode {
         admission.subject = Some(subject);
         let check = || -> Result<(), Failure> {
             admission.check_open(&names, None)?;
-            edge.check_joined()?;
+            service.check_joined()?;
             for verb in verbs {
                 let need = Need {
                     verb: *verb,
                     rows: Some((id, key)),
                     level: grant_level(level),
                 };
-                edge.permit(principal, need)?;
+                service.permit(principal, need)?;
                 if principal.has_field_grants()
                     && !matches!(principal.fields(&names, need), Fields::All)
                 {
@@ -283,7 +285,7 @@ impl LocalNode {
                     return Err(Denial::NotGranted(why).into());
                 }
             }
-            Ok(principal.spend(edge.driver.monotonic())?)
+            Ok(principal.spend(service.driver.monotonic())?)
         };
         if let Err(failure) = check() {
             admission.end(failure.reason);
@@ -340,19 +342,20 @@ impl LocalNode {
         work: BoxFuture<'a, &'static str>,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         async move {
-            let (edge, principal) = (&self.0, &client.0);
-            let id = edge.names().keyspace(keyspace).map(|it| it.0);
+            let (service, principal) = (&self.0, &client.0);
+            let id = service.names().keyspace(keyspace).map(|it| it.0);
             let count = |failure: &Failure| {
-                edge.count_with(principal, action, id, Some(&subject), failure.reason);
+                service.count_with(principal, action, id, Some(&subject), failure.reason);
             };
             let check = || -> Result<(), Failure> {
                 self.check_serving()?;
                 self.permit(client, Verb::Tables, keyspace, prefix)?;
-                Ok(principal.spend(edge.driver.monotonic())?)
+                Ok(principal.spend(service.driver.monotonic())?)
             };
             check().inspect_err(count)?;
             let about = prefix.to_owned();
-            edge.recorded_as(principal, action, id, Some(&subject), about, work, |it| *it)
+            service
+                .recorded_as(principal, action, id, Some(&subject), about, work, |it| *it)
                 .await
                 .map(drop)
         }

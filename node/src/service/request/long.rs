@@ -13,11 +13,11 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use super::needs::each_need;
 use super::serve::{Call, spend};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::Projection;
 use crate::wire;
 
-impl Edge {
+impl Service {
     /// Authorizes a request again with the caller's current grants. Calls `project` if the reply must be limited to some fields.
     async fn authorize_again(
         &self,
@@ -53,7 +53,7 @@ impl Edge {
 
     /// Serves a change stream or an overlap.
     pub(super) async fn call_long(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: &Call<'_>,
         body: RequestBody,
     ) -> Result<Reply, Failure> {
@@ -68,7 +68,7 @@ impl Edge {
     /// Serves a pull. If all pulled changes are hidden from the caller, pulls again, because an empty reply would suggest that the consumer
     /// has caught up.
     pub(super) async fn pull_visible(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: &Call<'_>,
         request: v1::PullRequest,
     ) -> Result<Reply, Failure> {

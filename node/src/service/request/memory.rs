@@ -14,7 +14,7 @@ use super::serve::{Call, spend};
 use crate::driver::RequestMemory;
 use crate::failure::Failure;
 use crate::limits::{READ_CHARGE_BYTES_MAX, SHORT_PAGE_ROWS};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::wire;
 
@@ -72,11 +72,11 @@ impl ChargedRead {
     }
 }
 
-impl Edge {
+impl Service {
     /// Waits for the memory that a read needed, and runs the read again. It waits only in the first half of the request's time. After
     /// that, it tries a short page.
     pub(super) async fn repeat_read(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         call: &Call<'_>,
         mut read: ChargedRead,
         needed: usize,

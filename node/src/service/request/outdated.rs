@@ -4,10 +4,10 @@ use hansa_consistency::request::Applied;
 use hansa_consistency::unstable::Reason;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
-impl Edge {
+impl Service {
     /// Replaces `UNKNOWN_KEYSPACE` with a temporary error if the cluster may have a newer topology than `names`.
     pub(super) fn confirm_unknown_keyspace(&self, names: &Names, failure: Failure) -> Failure {
         if !failure.has_reason(Reason::UnknownKeyspace) || failure.applied != Applied::No {

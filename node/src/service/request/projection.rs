@@ -8,11 +8,11 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::access::grant::KeyPrefixes;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::Projection;
 use crate::service::streams::consumers::Spec;
 
-impl Edge {
+impl Service {
     /// Rejects a request that would read or write a hidden field, and moves its cursor out of hidden fields.
     pub(super) fn check_fields(
         &self,
@@ -28,7 +28,7 @@ impl Edge {
         Ok(())
     }
 
-    /// Removes the hidden fields from the reply to `body`. A pull uses `Edge::project_pull` instead.
+    /// Removes the hidden fields from the reply to `body`. A pull uses `Service::project_pull` instead.
     pub(super) fn project(
         &self,
         projection: &Projection<'_>,

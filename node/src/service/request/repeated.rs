@@ -13,7 +13,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::request_ids::{UNKNOWN_ATTEMPT, check_complete, issuer_of};
 
 /// The options of a request.
@@ -41,7 +41,7 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
     }
 }
 
-impl Edge {
+impl Service {
     /// Serves `POST /v1/kv/request_id`: returns an ID for one write.
     ///
     /// Each ID has a new session number, so it is independent of the sequence numbers of concurrent writes. Its clock value is current

@@ -1,7 +1,7 @@
 //! The single entry point for requests for data.
 //!
 //! Every call of `hansa.v1.Kv` is represented as the body of a request on a `Pipe` (a client's request stream), whether it arrived as a
-//! unary call, on a `Pipe` or over HTTP. It then passes through [`Edge::serve`], so the rules for all requests are implemented once.
+//! unary call, on a `Pipe` or over HTTP. It then passes through [`Service::serve`], so the rules for all requests are implemented once.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::{regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout, parts};
 use crate::service::security::audited::{OutcomeGuard, outcome};
 use crate::service::streams::changes;
@@ -79,10 +79,10 @@ impl Call<'_> {
     }
 }
 
-impl Edge {
+impl Service {
     /// Serves a request.
     pub(crate) async fn serve(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         mut body: RequestBody,
         request_context: RequestContext<'_>,
     ) -> Result<Reply, Failure> {

@@ -13,10 +13,10 @@ use hansa_consistency::unstable::Reason;
 
 use super::{restored_time, stopped_restore_advice};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::catalog::restores::{Predecessor, RESUMED};
 
-impl Edge {
+impl Service {
     /// The failure for a cursor that could not be decoded for `keyspace`.
     pub(in crate::service) fn cursor_failure(
         &self,

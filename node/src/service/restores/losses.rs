@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_proto::v1;
 
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::reports::{ReportParts, standing};
 use crate::settings::Names;
 
@@ -36,7 +36,7 @@ fn may_be_lost(
     reported.any(|it| it.keyspace == keyspace) || shards.iter().any(|it| !it.iter().any(votes))
 }
 
-impl Edge {
+impl Service {
     /// Returns for each keyspace among `purge` whether it is lost, or its voters do not confirm the opposite.
     pub(super) async fn check_for_losses(
         &self,

@@ -14,11 +14,11 @@ use hansa_consistency::unstable::{Reason, Refusal};
 
 use super::restored_time;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::catalog::restores::{Predecessor, RESUMED, RestoreRecords};
 use crate::settings::Names;
 
-impl Edge {
+impl Service {
     /// Replaces a session token of a predecessor's cluster, or fails if the session may have seen writes that were not restored.
     /// `keyspace` is the keyspace of the request. Leaves an invalid token for the request's handler to reject.
     pub(in crate::service) fn continue_session(

@@ -17,7 +17,7 @@ use crate::cipher::{fingerprint, sha256};
 use crate::failure::Failure;
 use crate::limits::{AUDIT_INTERVAL, WITNESS_INTERVAL};
 use crate::mutant::{DiskMutant, DiskRules};
-use crate::service::Edge;
+use crate::service::Service;
 
 /// Returns `ok`, or the reason of the error.
 pub(crate) fn outcome<T>(result: &Result<T, Failure>) -> &'static str {
@@ -70,7 +70,7 @@ fn call(
     }
 }
 
-impl Edge {
+impl Service {
     /// Counts a call for the audit log.
     pub(crate) fn count(
         &self,
@@ -82,7 +82,7 @@ impl Edge {
         self.count_with(principal, did, keyspace, None, outcome);
     }
 
-    /// Like [`Edge::count`], for a call that may be an operation of an endpoint.
+    /// Like [`Service::count`], for a call that may be an operation of an endpoint.
     pub(in crate::service) fn count_with(
         &self,
         principal: &Principal,
@@ -99,7 +99,7 @@ impl Edge {
     /// Runs an operator's action between two durable audit lines. The log therefore records every action, even if the node stops
     /// midway or the caller disconnects. `about` must not contain text that a client chose.
     pub(in crate::service) async fn recorded<T>(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         did: &'static str,
         keyspace: Option<KeyspaceId>,
@@ -110,9 +110,9 @@ impl Edge {
             .await?
     }
 
-    /// Like [`Edge::recorded`], for work with any result. Fails only if the log cannot be written.
+    /// Like [`Service::recorded`], for work with any result. Fails only if the log cannot be written.
     pub(in crate::service) async fn recorded_as<T>(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         did: &'static str,
         keyspace: Option<KeyspaceId>,
@@ -144,9 +144,10 @@ impl Edge {
         Ok(result)
     }
 
-    async fn write_audit(self: &Arc<Edge>, events: Vec<Event>) -> Result<(), Failure> {
-        let written = self.blocking(|edge| {
-            edge.security
+    async fn write_audit(self: &Arc<Service>, events: Vec<Event>) -> Result<(), Failure> {
+        let written = self.blocking(|service| {
+            service
+                .security
                 .audit
                 .as_ref()
                 .map_or(Ok(()), |it| it.write(events))
@@ -162,7 +163,7 @@ impl Edge {
 
     /// Periodically writes the call counts and any changes of the node's state (see `facts`) to the audit log, until the future is
     /// dropped.
-    pub(in crate::service) async fn write_audit_periodically(self: Arc<Edge>) {
+    pub(in crate::service) async fn write_audit_periodically(self: Arc<Service>) {
         let (mut written, mut witnessed) = (Vec::new(), Instant::now());
         while self.security.audit.is_some() {
             let facts = self.facts();
@@ -183,7 +184,7 @@ impl Edge {
     }
 
     /// Writes the last audit lines before the node stops.
-    pub(crate) async fn finish_audit(self: &Arc<Edge>) {
+    pub(crate) async fn finish_audit(self: &Arc<Service>) {
         let mut events = self.witnessed();
         events.push(Event::new("stop", None));
         // Ignore a failure, which the audit log has already logged and counted.
@@ -260,7 +261,7 @@ impl Edge {
     }
 
     pub(crate) async fn audit_page(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::AuditRequest,
     ) -> Result<v1::AuditReply, Failure> {
@@ -279,7 +280,7 @@ impl Edge {
         }
         let from = (request.file, request.offset_bytes);
         let page = self
-            .blocking(move |edge| edge.security.audit.as_ref().map(|it| it.page(from)))
+            .blocking(move |service| service.security.audit.as_ref().map(|it| it.page(from)))
             .await?;
         let page = page.ok_or_else(|| {
             Failure::not_served(
@@ -322,20 +323,20 @@ mod tests {
     fn operator_action_does_not_run_if_it_cannot_be_audited() {
         let is_left_undone = async || {
             let (node, no_folder) = (run(ALONE).await, tempfile::NamedTempFile::new().unwrap());
-            let names = &node.edge.names();
-            let Edge {
+            let names = &node.service.names();
+            let Service {
                 node,
                 opened,
                 driver,
                 metrics,
                 ..
-            } = &*node.edge;
+            } = &*node.service;
             let defaults = DefaultLevels::open(
                 Arc::clone(names),
                 no_folder.path().join("x"),
                 Default::default,
             );
-            let edge = Edge::new(
+            let service = Service::new(
                 Arc::clone(names),
                 *node,
                 *opened,
@@ -344,23 +345,23 @@ mod tests {
                 defaults,
                 Traces::default(),
             );
-            let mut edge = Arc::into_inner(edge).unwrap();
-            edge.security.audit = Some(Audit::new(
+            let mut service = Arc::into_inner(service).unwrap();
+            service.security.audit = Some(Audit::new(
                 no_folder.path(),
                 crate::settings::LiveNames::new(Arc::clone(names)),
                 *node,
                 Arc::clone(metrics),
             ));
-            let edge = Arc::new(edge);
+            let service = Arc::new(service);
             let (principal, mut is_done) = (
-                edge.security.access.identify(&anybody(), driver.now()),
+                service.security.access.identify(&anybody(), driver.now()),
                 false,
             );
             let work = async {
                 is_done = true;
                 Ok(())
             };
-            let refused = edge
+            let refused = service
                 .recorded(&principal, "drain", None, String::new(), work)
                 .await
                 .unwrap_err();

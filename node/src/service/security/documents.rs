@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::{DEFAULT_LEVEL_ROUNDS, DEFAULT_LEVELS_INTERVAL, DEFAULT_LEVELS_OLDER};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire;
 
 /// A versioned cluster-wide setting. Its default value is version 0, the state before the first change.
@@ -31,23 +31,23 @@ pub(crate) trait Document: Clone + Default + Send + Sync + 'static {
     fn encode(&self) -> Bytes;
 
     /// The version that is in effect on the node.
-    fn applied(edge: &Edge) -> u64;
+    fn applied(service: &Service) -> u64;
 
     /// The document that is in effect on the node. May block on the disk.
-    fn known(edge: &Edge) -> Self;
+    fn known(service: &Service) -> Self;
 
     /// Applies this document and saves it to disk, unless the node has a newer version.
-    fn take(&self, edge: &Edge) -> io::Result<()>;
+    fn take(&self, service: &Service) -> io::Result<()>;
 
     /// Whether the node may apply this document after reading it from a single replica.
-    fn accepts_single_replica_read(&self, _: &Edge) -> bool {
+    fn accepts_single_replica_read(&self, _: &Service) -> bool {
         true
     }
 }
 
-impl Edge {
+impl Service {
     /// Polls for a newer version until the future is dropped.
-    pub(in crate::service) async fn poll_document<D: Document>(self: Arc<Edge>) {
+    pub(in crate::service) async fn poll_document<D: Document>(self: Arc<Service>) {
         let mut ticks = interval(DEFAULT_LEVELS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut last, mut older) = (None, 0);
@@ -90,13 +90,13 @@ impl Edge {
     }
 
     /// Restores the register from this node's copy, in case all replicas of the register lost their disks.
-    pub(crate) async fn write_back<D: Document>(self: &Arc<Edge>) -> Result<(), Failure> {
+    pub(crate) async fn write_back<D: Document>(self: &Arc<Service>) -> Result<(), Failure> {
         self.change_document::<D>(Ok).await.map(drop)
     }
 
     /// Replaces the newest version with the result of `change`. Other nodes apply the result shortly afterwards.
     pub(in crate::service) async fn change_document<D: Document>(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         change: impl Fn(D) -> Result<D, Failure>,
     ) -> Result<D, Failure> {
         let within = wire::budget(0, None)?;
@@ -152,8 +152,11 @@ impl Edge {
     }
 
     /// Applies a document. Returns `false` if it could not be saved to disk, which the next poll retries.
-    pub(in crate::service) async fn take_over<D: Document>(self: &Arc<Edge>, document: D) -> bool {
-        let taken = self.blocking(move |edge| document.take(edge)).await;
+    pub(in crate::service) async fn take_over<D: Document>(
+        self: &Arc<Service>,
+        document: D,
+    ) -> bool {
+        let taken = self.blocking(move |service| document.take(service)).await;
         if let Ok(Err(error)) = &taken {
             tracing::warn!(%error, document = D::KEY, "cannot save the latest version of a \
                  cluster-wide setting to disk; after a restart, this node may briefly use an \

@@ -24,7 +24,7 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 use crate::subjects::{ADDED_BYTES, SubjectKey, is_encrypted};
 use crate::wire;
@@ -82,15 +82,15 @@ fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)>
 
 /// Decrypts the content of a row, for any message type that has such content. Evaluates to whether any content remains.
 macro_rules! decrypt_row {
-    ($edge:expr, $message:ident, $row:expr, $name:expr, $deadline:expr) => {{
+    ($service:expr, $message:ident, $row:expr, $name:expr, $deadline:expr) => {{
         use v1::$message::Content;
         $row.content = match $row.content.take() {
             Some(Content::Value(value)) => {
-                let mut values = $edge.decrypt($name, vec![value], $deadline).await?;
+                let mut values = $service.decrypt($name, vec![value], $deadline).await?;
                 values.pop().map(Content::Value)
             }
             Some(Content::Siblings(it)) => {
-                let values = $edge.decrypt($name, it.values, $deadline).await?;
+                let values = $service.decrypt($name, it.values, $deadline).await?;
                 (!values.is_empty()).then_some(Content::Siblings(v1::Siblings { values }))
             }
             other => other,
@@ -158,14 +158,14 @@ impl RowCipher {
     /// Decrypts a value, or removes it if its subject was erased.
     pub(in crate::service) async fn decrypt(
         &mut self,
-        edge: &Edge,
+        service: &Service,
         value: &mut Option<Bytes>,
         deadline: Duration,
     ) -> Result<(), Failure> {
         let Some(stored) = value.take() else {
             return Ok(());
         };
-        let key = edge.key_to_read(
+        let key = service.key_to_read(
             self.keys,
             &self.row.partition,
             std::slice::from_ref(&stored),
@@ -185,13 +185,13 @@ impl RowCipher {
     /// Encrypts a value. A new subject gets a key.
     pub(in crate::service) async fn encrypt(
         &mut self,
-        edge: &Edge,
+        service: &Service,
         value: &mut Option<Bytes>,
         deadline: Duration,
     ) -> Result<(), Failure> {
         if let Some(value) = value {
-            let row = edge.key_row(self.keys, &self.row.partition)?;
-            let key = edge
+            let row = service.key_row(self.keys, &self.row.partition)?;
+            let key = service
                 .key_to_write(&row, deadline)
                 .await
                 .map_err(unreachable)?;
@@ -210,7 +210,7 @@ impl RowCipher {
     }
 }
 
-impl Edge {
+impl Service {
     /// Whether values of a keyspace, or of one of its parts, are encrypted.
     pub(in crate::service) fn encrypts(&self, id: KeyspaceId) -> bool {
         let names = self.names();

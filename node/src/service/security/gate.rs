@@ -1,4 +1,4 @@
-//! Authorization. [`Edge::permit`] checks a request against the access rules and the *residency* restriction that keeps some keyspaces
+//! Authorization. [`Service::permit`] checks a request against the access rules and the *residency* restriction that keeps some keyspaces
 //! within their regions, before any row is read. Requests for data come here from `service/request/serve.rs`. The table [`CALLS`] gives
 //! the permission that each other call requires.
 
@@ -14,7 +14,7 @@ use crate::access::{Credentials, Denial, Principal};
 use crate::dates::Dates;
 use crate::failure::Failure;
 use crate::limits::{ACCESS_AWAITED, MEET_WITHIN};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// Every call outside `Kv`: its path, its name in the audit log and over HTTP, and the minimum permission that it requires. Calls that
@@ -65,7 +65,7 @@ pub(crate) const DESCRIBE_SITE: &str = "/hansa.v1.Sites/Describe";
 /// topology includes it.
 pub(crate) const JOIN: &str = "/hansa.v1.Cluster/Join";
 
-impl Edge {
+impl Service {
     /// Identifies the caller from its credentials. If this node does not know the access rules yet but is likely to get them soon,
     /// because it has just started or can reach a quorum, the call waits briefly for them.
     pub(crate) async fn identify(&self, shown: &Credentials) -> Principal {
@@ -148,7 +148,7 @@ impl Edge {
     }
 
     /// Like `permit`, but also counts a rejection in the audit log. Operator calls use this, because they do not pass through
-    /// `Edge::serve`, which counts the outcomes of requests for data.
+    /// `Service::serve`, which counts the outcomes of requests for data.
     pub(in crate::service) fn require(
         &self,
         principal: &Principal,
@@ -175,7 +175,7 @@ impl Edge {
         })
     }
 
-    /// The fields of a row that a report may show to the caller, if [`Edge::shows`] allows the row's key.
+    /// The fields of a row that a report may show to the caller, if [`Service::shows`] allows the row's key.
     pub(in crate::service) fn shown_fields<'a>(
         &self,
         principal: &'a Principal,

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1::PeerKnown;
 
-use crate::service::Edge;
+use crate::service::Service;
 use crate::store::Engine;
 
 /// The number of hexadecimal digits in a SHA-256 hash.
@@ -49,7 +49,7 @@ impl PeerReports {
     }
 }
 
-impl Edge {
+impl Service {
     /// This node's report.
     pub(crate) fn known(&self) -> PeerKnown {
         let head = self

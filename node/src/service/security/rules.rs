@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::limits::{
     ACCESS_ASKED_EVERY, ACCESS_BYTES_MAX, ACCESS_INPUT_BYTES_MAX, DEFAULT_LEVELS_INTERVAL,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire;
 
 /// How long the first rules wait for an unreachable node. A node that has just connected counts as unreachable until its first heartbeat.
@@ -60,22 +60,22 @@ impl Document for Rules {
         self.to_json().into()
     }
 
-    fn applied(edge: &Edge) -> u64 {
-        edge.security.access.version().unwrap_or(0)
+    fn applied(service: &Service) -> u64 {
+        service.security.access.version().unwrap_or(0)
     }
 
-    fn known(edge: &Edge) -> Rules {
-        edge.security.access.rules().unwrap_or_default()
+    fn known(service: &Service) -> Rules {
+        service.security.access.rules().unwrap_or_default()
     }
 
-    fn take(&self, edge: &Edge) -> io::Result<()> {
-        edge.security.access.take(self)
+    fn take(&self, service: &Service) -> io::Result<()> {
+        service.security.access.take(self)
     }
 
     /// A node trusts a read from a single replica only if it already has rules to compare the result with. A replica with a new disk may
     /// have no rules or outdated rules, so a node without rules must read from a majority.
-    fn accepts_single_replica_read(&self, edge: &Edge) -> bool {
-        self.version > 0 && !edge.lacks_rules()
+    fn accepts_single_replica_read(&self, service: &Service) -> bool {
+        self.version > 0 && !service.lacks_rules()
     }
 }
 
@@ -86,7 +86,7 @@ fn reply(rules: &Rules) -> v1::AccessReply {
     }
 }
 
-impl Edge {
+impl Service {
     /// Whether the node rejects users because it does not know the access rules.
     pub(in crate::service) fn lacks_rules(&self) -> bool {
         self.security
@@ -95,7 +95,7 @@ impl Edge {
     }
 
     /// Reads the rules from a majority whenever they are missing or need confirmation, until the future is dropped.
-    pub(in crate::service) async fn confirm_rules_periodically(self: Arc<Edge>) {
+    pub(in crate::service) async fn confirm_rules_periodically(self: Arc<Service>) {
         loop {
             self.save_secrets().await;
             let is_wanted = self.lacks_rules()
@@ -114,7 +114,7 @@ impl Edge {
     }
 
     /// Keeps the saved secrets under the current data key, also while no replica of the rules is reachable.
-    async fn save_secrets(self: &Arc<Edge>) {
+    async fn save_secrets(self: &Arc<Service>) {
         if self.security.access.has_secrets()
             && let Ok(Err(error)) = self.blocking(|it| it.security.access.save_secrets()).await
         {
@@ -125,7 +125,7 @@ impl Edge {
 
     /// Reads the newest rules from a majority, applies them and saves them to disk. A local read with a staleness bound would not
     /// work, because its staleness grows while any one region is unreachable.
-    async fn confirm_rules(self: &Arc<Edge>) -> Result<(), Failure> {
+    async fn confirm_rules(self: &Arc<Service>) -> Result<(), Failure> {
         let began = self.driver.monotonic();
         let (found, _) = self
             .document::<Rules>(Level::Strong, wire::budget(0, None)?)
@@ -145,7 +145,7 @@ impl Edge {
     }
 
     pub(crate) async fn access_rules(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         request: v1::AccessRequest,
     ) -> Result<v1::AccessReply, Failure> {
         if request.newest || self.lacks_rules() {
@@ -155,7 +155,7 @@ impl Edge {
     }
 
     pub(crate) async fn set_access(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::SetAccessRequest,
     ) -> Result<v1::AccessReply, Failure> {

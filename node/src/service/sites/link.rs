@@ -50,7 +50,7 @@ use self::view::View;
 use crate::driver::plain;
 use crate::failure::Failure;
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::HubSettings;
 use crate::unstable::Settings;
 
@@ -113,7 +113,7 @@ impl Backoff {
     }
 }
 
-impl Edge {
+impl Service {
     /// Makes this node a site. Call this before the node serves.
     pub(crate) fn become_site(&self, hub: &HubSettings, settings: &Settings) {
         let node = settings.topology.nodes().next();
@@ -144,7 +144,7 @@ impl Edge {
     }
 
     /// Runs the link, if this node is a site, until the future is dropped.
-    pub(in crate::service) async fn run_link(self: Arc<Edge>) {
+    pub(in crate::service) async fn run_link(self: Arc<Service>) {
         if let Some(link) = self.link.get() {
             tokio::join!(
                 self.synchronize(link),
@@ -164,7 +164,7 @@ impl Edge {
     }
 
     /// Loads the link's state, and then runs the downloads and uploads.
-    async fn synchronize(self: &Arc<Edge>, link: &Arc<Link>) {
+    async fn synchronize(self: &Arc<Service>, link: &Arc<Link>) {
         let mut backoff = Backoff::default();
         let (uploader, links) = loop {
             match tokio::try_join!(self.load_outbox(link), self.load_links()) {

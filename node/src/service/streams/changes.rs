@@ -55,7 +55,7 @@ use crate::limits::{
     CHANGES_CALLS_MAX, CHANGES_COVERED_WITHIN, CHANGES_READS_MAX, CHANGES_REPLY_MARGIN,
     GATHERED_CALLS_MAX,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::wire::ServedPage;
 
@@ -132,7 +132,7 @@ enum StoreRead {
     OutsideWindow,
 }
 
-impl Edge {
+impl Service {
     pub(crate) async fn changes(
         &self,
         request: v1::ChangesRequest,

@@ -48,7 +48,7 @@ use crate::limits::{
     CONSUMER_NAME_BYTES_MAX, CONSUMER_SLICES, CONSUMER_SLICES_MAX, CONSUMER_TRIES, CONSUMERS_MAX,
     CONSUMERS_WATCHED_EVERY,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::service::kv::parts;
 use crate::wire;
@@ -56,9 +56,9 @@ use crate::wire;
 /// The partition key of all consumers in [`KeyspaceId::SYSTEM`]; their names are the sort keys.
 const KEY: &[u8] = b"consumer";
 
-impl Edge {
+impl Service {
     pub(in crate::service) async fn consumers(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::ConsumersRequest,
         within: TransportTimeout,
@@ -96,7 +96,7 @@ impl Edge {
     /// Creates a consumer. Repeating the definition of an existing consumer changes nothing, and requires only the permission to
     /// pull.
     async fn create(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         name: &str,
         spec: &v1::ConsumerSpec,
@@ -247,7 +247,7 @@ impl Edge {
 
     /// Rewinds a consumer, redelivers its dead letters, or deletes it. Returns its new state, or `None` after a deletion.
     async fn alter(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::ConsumersRequest,
         action: &Action,

@@ -14,17 +14,17 @@ use crate::access::Principal;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::Catalog;
 use crate::service::proposals::levels::levels_in;
 use crate::service::proposals::undecided;
 use crate::settings::level_from;
 use crate::wire::Target;
 
-impl Edge {
+impl Service {
     /// Sets the default level of a keyspace. Other nodes apply it shortly afterwards.
     pub(crate) async fn set_default_level(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::SetDefaultLevelRequest,
     ) -> Result<v1::SetDefaultLevelReply, Failure> {
@@ -74,7 +74,7 @@ impl Edge {
     /// Replaces the default levels with the result of `change`, and keeps the indexes. Even an empty change is proposed, to confirm that
     /// this node knew the newest levels.
     async fn change_levels(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         change: impl Fn(Chosen) -> Result<Chosen, Failure>,
     ) -> Result<Chosen, Failure> {
         let mut turn = self.lock_for_change().await?;
@@ -98,7 +98,7 @@ impl Edge {
     }
 
     /// Applies the default levels of a configuration, unless the node knows newer ones.
-    pub(super) async fn take_decided_levels(self: &Arc<Edge>, version: &Configuration) {
+    pub(super) async fn take_decided_levels(self: &Arc<Service>, version: &Configuration) {
         match levels_in(version) {
             Some(Ok(decided)) => drop(self.take_over(decided).await),
             Some(Err(Failure { message, .. })) => tracing::error!(message),
@@ -108,7 +108,7 @@ impl Edge {
 
     /// Periodically stores the default levels in the configuration if it lacks them or has older ones than this node. Runs until the future
     /// is dropped. As a side effect, the node with the lowest ID creates the first configuration as soon as all nodes read stored format 2.
-    pub async fn keep_default_levels(self: Arc<Edge>) {
+    pub async fn keep_default_levels(self: Arc<Service>) {
         loop {
             tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
             let is_due = match self.configuration().as_deref().and_then(levels_in) {

@@ -13,7 +13,7 @@ use hansa_proto::v1;
 use crate::access::Principal;
 use crate::failure::Failure;
 use crate::limits::{EVICTED_WITHIN, STATUS_INTERVAL};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 fn is_region_evicted(status: &Status, region: RegionId) -> bool {
@@ -21,10 +21,10 @@ fn is_region_evicted(status: &Status, region: RegionId) -> bool {
     peers.all(|it| it.evicted)
 }
 
-impl Edge {
+impl Service {
     /// Evicts a region and records the request in the audit log.
     pub(crate) async fn serve_evict_region(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: &v1::EvictRegionRequest,
     ) -> Result<(), Failure> {

@@ -10,7 +10,7 @@ use hansa_proto::v1;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::limits::{JOINING_KEPT_FOR, NAME_BYTES_MAX, NODES_MAX};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::{
     Fleet, Names, NodePool, NodeSettings, RegionSettings, Zones, address_problem, is_name,
 };
@@ -138,7 +138,7 @@ fn parse_join_request(request: &v1::JoinRequest, heard: Instant) -> Result<Joini
     })
 }
 
-impl Edge {
+impl Service {
     /// Registers a node that waits to join. The caller must be authorized, because the next `hansa topology apply` can send the
     /// cluster's rows to the address that the caller gives.
     pub(crate) async fn join(

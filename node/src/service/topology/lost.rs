@@ -3,7 +3,7 @@
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::lost::advice;
 use crate::settings::Names;
 
@@ -25,7 +25,7 @@ fn moves_lost_shard(names: &Names, next: &Names, node: NodeId, keyspace: Keyspac
     (0..count).any(|index| is_moved(ShardId { keyspace, index }))
 }
 
-impl Edge {
+impl Service {
     /// Rejects a change that would move a lost shard, because its rebalancing could never finish.
     pub(super) fn reject_move_of_lost_keyspace(
         &self,

@@ -20,7 +20,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Standing;
 
 use crate::mutant::{DiskMutant, DiskRules};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::{Names, Protections};
 
 /// A peer's configuration with which this node restarts, and the reason.
@@ -59,7 +59,7 @@ fn shows_replaced_store(
     theirs.cluster_id() == names.cluster_id() && is_me && has_completed
 }
 
-impl Edge {
+impl Service {
     /// Whether this node still uses its topology file and has not stored any write.
     pub(crate) fn is_unused(&self) -> bool {
         let status = self.driver.status();
@@ -72,8 +72,8 @@ impl Edge {
         known.is_none_or(|it| !it.is_applied()) && self.names().version() == 0
     }
 
-    /// Examines the configuration in the handshake of an authenticated peer, and passes it to [`Edge::offered`] if this node must restart
-    /// with it. `conflicts` says whether the configuration is incompatible with this node's topology.
+    /// Examines the configuration in the handshake of an authenticated peer, and passes it to [`Service::offered`] if this node must
+    /// restart with it. `conflicts` says whether the configuration is incompatible with this node's topology.
     ///
     /// Returns whether this node's store was replaced. The caller must then reject the link, so that the writes in this store stay here.
     pub(crate) fn offer(&self, configuration: &Bytes, conflicts: bool) -> bool {

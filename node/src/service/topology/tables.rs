@@ -12,10 +12,10 @@ use hansa_consistency::unstable::{Answer, Command, Scan};
 
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::Target;
 
-impl Edge {
+impl Service {
     /// The keyspaces of all tables, and the catalog unless there is no table. This node need not serve the DynamoDB API.
     pub(super) async fn keyspaces_of_tables(&self) -> Result<BTreeSet<String>, Failure> {
         if self.names().keyspace(CATALOG).is_none() {

@@ -12,13 +12,13 @@ use tokio::time::Instant;
 use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
 use crate::limits::{RECOVERIES_RUNNING_MAX, TRANSACTION_GROUP_READ_BYTES_MAX};
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The shortest time between two log lines about failed recoveries.
 const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct NodeHost<'a> {
-    pub(super) edge: &'a Edge,
+    pub(super) service: &'a Service,
     pub(super) caller: Caller,
 }
 
@@ -30,7 +30,7 @@ impl NodeHost<'_> {
         memory: &GroupMemory,
         requests: Vec<Request>,
     ) -> Vec<Result<Reply, Refusal>> {
-        let driver = &self.edge.driver;
+        let driver = &self.service.driver;
         let again = memory.begin_round().then(|| requests.clone());
         let mut results = driver.submit_admitted(self.caller, requests).await;
         if let Some(again) = again
@@ -54,7 +54,7 @@ impl Host for NodeHost<'_> {
             .iter()
             .map(|it| it.command.shard().keyspace)
             .collect();
-        let (driver, capacity) = (&self.edge.driver, &self.edge.transactions.capacity);
+        let (driver, capacity) = (&self.service.driver, &self.service.transactions.capacity);
         let is_decision =
             |it: &&Request| matches!(it.command, Command::Intent(_, IntentStep::Decide { .. }));
         let decision_sent = requests.first().filter(is_decision).map(|_| Instant::now());
@@ -70,7 +70,7 @@ impl Host for NodeHost<'_> {
         }
         let results = results.into_iter().zip(keyspaces);
         results
-            .map(|(result, id)| result.map_err(|it| self.edge.name_lost_keyspace(id, it)))
+            .map(|(result, id)| result.map_err(|it| self.service.name_lost_keyspace(id, it)))
             .collect()
     }
 
@@ -79,7 +79,7 @@ impl Host for NodeHost<'_> {
     }
 
     fn now(&self) -> Duration {
-        self.edge.driver.monotonic()
+        self.service.driver.monotonic()
     }
 
     fn random(&self) -> u64 {
@@ -87,7 +87,7 @@ impl Host for NodeHost<'_> {
     }
 
     fn is_purged(&self, keyspace: KeyspaceId) -> bool {
-        super::purge::is_purged(&self.edge.names(), keyspace)
+        super::purge::is_purged(&self.service.names(), keyspace)
     }
 
     fn has_too_many_values(&self) -> bool {
@@ -101,7 +101,7 @@ impl Host for NodeHost<'_> {
     }
 }
 
-impl Edge {
+impl Service {
     /// Adds the likely cause to a `CONTENDED` error if one of the request's keyspaces has locks that waiting will not release.
     pub(in crate::service) fn explain_stuck_locks<'a>(
         &self,
@@ -133,7 +133,7 @@ impl Edge {
 
     async fn recover_attempt(&self, attempt: Abandoned) -> Result<Recovered, Refusal> {
         let host = NodeHost {
-            edge: self,
+            service: self,
             caller: Caller::NODE,
         };
         let result = transaction::recover(&host, &attempt).await;

@@ -20,7 +20,7 @@ use hansa_proto::v1::transact_item::{Change, Expect};
 use crate::access::fields::Fields;
 use crate::failure::Failure;
 use crate::limits::BATCH_REPLY_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::service::kv::projection::{Projection, object};
 use crate::service::security::encrypted::check_encryptable;
@@ -30,10 +30,10 @@ use crate::wire;
 /// A register's etag is shorter than this, and its hexadecimal form is longer.
 const HEX_ETAG_BYTES_MIN: usize = 32;
 
-impl Edge {
+impl Service {
     /// Serves a transaction. `names` must be the topology with which its items were authorized.
     pub(in crate::service) async fn transact(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         names: &Names,
         request: v1::TransactRequest,
         projection: Option<&Projection<'_>>,

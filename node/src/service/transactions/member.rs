@@ -20,7 +20,7 @@ use crate::driver::{Caller, GroupMemory};
 use crate::failure::Failure;
 use crate::limits::TRANSACTION_GROUP_READ_BYTES_MAX;
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::security::encrypted::RowCipher;
 
 type Function = Box<dyn FnMut(&[Observed]) -> Result<Verdict, Failure> + Send>;
@@ -69,8 +69,8 @@ fn too_many_bytes(bytes: usize, limit: usize) -> Failure {
 
 /// One call of an accepted transaction.
 pub(super) struct NodeMember {
-    /// Weak, because the edge's queue holds the waiting members.
-    edge: Weak<Edge>,
+    /// Weak, because the service's queue holds the waiting members.
+    service: Weak<Service>,
     call: Arc<Call>,
     accepted: Arc<Accepted>,
     /// `None` after the reply.
@@ -86,14 +86,14 @@ pub(super) struct NodeMember {
 
 impl NodeMember {
     pub(super) fn new(
-        edge: &Arc<Edge>,
+        service: &Arc<Service>,
         call: Arc<Call>,
         accepted: Arc<Accepted>,
     ) -> (NodeMember, oneshot::Receiver<Outcome>) {
-        let (names, (reply_to, reply)) = (edge.names(), oneshot::channel());
+        let (names, (reply_to, reply)) = (service.names(), oneshot::channel());
         let ciphers = call.targets.iter().map(|it| RowCipher::of(&names, &it.row));
         let member = NodeMember {
-            edge: Arc::downgrade(edge),
+            service: Arc::downgrade(service),
             ciphers: ciphers.collect(),
             call,
             accepted,
@@ -111,14 +111,14 @@ impl NodeMember {
 
     async fn evaluate_encrypted(
         &mut self,
-        edge: &Edge,
+        service: &Service,
         stored: &[Observed],
     ) -> Result<Verdict, Failure> {
         let (deadline, mut values) = (self.call.deadline, stored.to_vec());
         let mut decryptions = Vec::new();
         for (cipher, row) in self.ciphers.iter_mut().zip(&mut values) {
             if let Some(cipher) = cipher {
-                decryptions.push(cipher.decrypt(edge, &mut row.value, deadline));
+                decryptions.push(cipher.decrypt(service, &mut row.value, deadline));
             }
         }
         try_join_all(decryptions).await?;
@@ -127,7 +127,7 @@ impl NodeMember {
             let mut encryptions = Vec::new();
             for (cipher, write) in self.ciphers.iter_mut().zip(writes) {
                 if let (Some(cipher), Some(write)) = (cipher, write) {
-                    encryptions.push(cipher.encrypt(edge, &mut write.value, deadline));
+                    encryptions.push(cipher.encrypt(service, &mut write.value, deadline));
                 }
             }
             try_join_all(encryptions).await?;
@@ -136,8 +136,8 @@ impl NodeMember {
     }
 
     /// Decrypts the coordinator's result, and converts its error.
-    fn outcome(&mut self, edge: &Edge, result: Result<Committed, Failed>) -> Outcome {
-        let mut committed = result.map_err(|it| self.failure(edge, it))?;
+    fn outcome(&mut self, service: &Service, result: Result<Committed, Failed>) -> Outcome {
+        let mut committed = result.map_err(|it| self.failure(service, it))?;
         let rows = committed.read.iter_mut().zip(&mut committed.written);
         for (cipher, (read, written)) in self.ciphers.iter().zip(rows) {
             let Some(cipher) = cipher else { continue };
@@ -149,7 +149,7 @@ impl NodeMember {
         Ok(committed)
     }
 
-    fn failure(&mut self, edge: &Edge, failed: Failed) -> Failure {
+    fn failure(&mut self, service: &Service, failed: Failed) -> Failure {
         if let Some(mut failure) = self.failure.take() {
             if self.has_attempts {
                 (failure.applied, failure.message) =
@@ -167,7 +167,7 @@ impl NodeMember {
                 return too_many_bytes(bytes, self.call.read_bytes_max);
             }
             if self.call.targets.iter().any(|it| memory.lacks(&it.row)) {
-                edge.metrics.memory_rejections.inc();
+                service.metrics.memory_rejections.inc();
             }
         }
         let mut items = Vec::new();
@@ -183,7 +183,7 @@ impl NodeMember {
                 current: item.current.map(row_to_wire),
             });
         }
-        Failure::from_refusal(edge.names().cluster(), failed.refusal).with_failed_items(items)
+        Failure::from_refusal(service.names().cluster(), failed.refusal).with_failed_items(items)
     }
 }
 
@@ -195,12 +195,12 @@ impl Member for NodeMember {
     async fn evaluate(&mut self, values: &[Observed]) -> Result<Verdict, Refusal> {
         // Each attempt starts with an evaluation, so a cancelled call takes part in no further attempt.
         let is_awaited = self.reply_to.as_ref().is_some_and(|it| !it.is_closed());
-        let Some(edge) = self.edge.upgrade().filter(|_| is_awaited) else {
+        let Some(service) = self.service.upgrade().filter(|_| is_awaited) else {
             let message = "the client has stopped waiting";
             return Err(Refusal::not_applied(Reason::DeadlineExceeded, message));
         };
         let verdict = match self.ciphers.iter().any(Option::is_some) {
-            true => Box::pin(self.evaluate_encrypted(&edge, values)).await,
+            true => Box::pin(self.evaluate_encrypted(&service, values)).await,
             false => self.accepted.evaluate(values, self.call.read_bytes_max),
         };
         // The client gets the reason of the stored failure, which the core may not have.
@@ -223,16 +223,19 @@ impl Member for NodeMember {
 
     fn note_attempt(&mut self, _: TransactionId) {
         self.has_attempts = true;
-        if let Some(edge) = self.edge.upgrade() {
-            edge.metrics.transactions.count_attempt();
+        if let Some(service) = self.service.upgrade() {
+            service.metrics.transactions.count_attempt();
         }
     }
 
     fn reply(&mut self, result: Result<Committed, Failed>) -> bool {
-        let (Some(edge), Some(reply_to)) = (self.edge.upgrade(), self.reply_to.take()) else {
+        let (Some(service), Some(reply_to)) = (self.service.upgrade(), self.reply_to.take()) else {
             return false;
         };
-        let (outcome, metrics) = (self.outcome(&edge, result), &edge.metrics.transactions);
+        let (outcome, metrics) = (
+            self.outcome(&service, result),
+            &service.metrics.transactions,
+        );
         match &outcome {
             Ok(committed) if committed.replayed => metrics.count_call("replayed"),
             Ok(_) => metrics.count_call("committed"),

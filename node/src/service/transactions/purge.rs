@@ -17,7 +17,7 @@ use tonic::Code;
 
 use crate::failure::Failure;
 use crate::limits::{APPLY_WITHIN, STATUS_INTERVAL};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// How long a purge waits. This covers the recovery of a transaction whose coordinator has just failed.
@@ -34,7 +34,7 @@ pub(super) fn is_purged(names: &Names, id: KeyspaceId) -> bool {
         .is_some_and(|it| it.regions.is_empty())
 }
 
-impl Edge {
+impl Service {
     /// Waits for the transactions in the keyspaces that the change from `names` to `next` purges.
     pub(in crate::service) async fn quiesce_for_purge(
         &self,
@@ -72,7 +72,7 @@ impl Edge {
         Err(Failure::rejected(Reason::Contended, message))
     }
 
-    /// Calls [`Edge::quiesce`] on all reachable nodes, and returns whether any of them may be busy.
+    /// Calls [`Service::quiesce`] on all reachable nodes, and returns whether any of them may be busy.
     async fn quiesce_cluster(&self, names: &Names, keyspaces: &[KeyspaceId]) -> bool {
         let request = v1::PeerQuiesceRequest {
             cluster_id: names.cluster_id().to_owned(),

@@ -18,7 +18,7 @@ use crate::driver::plain;
 use crate::failure::Failure;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::residency::permits;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The result of one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,7 +52,7 @@ fn judge(state: &State, found: &Found, etag: &[u8], is_reencrypted: bool) -> Ver
     }
 }
 
-impl Edge {
+impl Service {
     /// Reads merged rows back. A failed read is only counted, because the rows are written.
     pub(super) async fn read_back(&self, to: &Merging<'_>, rows: &[SavedRow]) -> RestoreCounts {
         let mut total = RestoreCounts::default();

@@ -34,7 +34,7 @@ use crate::failure::Failure;
 use crate::format::upgrade_needed;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::residency::permits;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::merge::partly_applied;
 use crate::wire::{self, Target};
 
@@ -95,10 +95,10 @@ fn is_unchanged_since(after: &State, etag: &Bytes, now: Hlc) -> bool {
     etag.starts_with(&after.etag())
 }
 
-impl Edge {
+impl Service {
     /// Authorizes, audits and serves `Admin.RestoreProgress`.
     pub(crate) async fn serve_restore_progress(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::RestoreProgressRequest,
         within: Option<Duration>,
@@ -115,7 +115,7 @@ impl Edge {
 
     /// Authorizes, audits and serves `Admin.RestoreRows`.
     pub(crate) async fn serve_restore_rows(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::RestoreRowsRequest,
         within: Option<Duration>,
@@ -136,7 +136,7 @@ impl Edge {
 
     /// Authorizes, audits and serves `Admin.UndoRows`.
     pub(crate) async fn serve_undo_rows(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::UndoRowsRequest,
         within: Option<Duration>,

@@ -21,7 +21,7 @@ use super::restore::SHARDS_AT_ONCE;
 use super::{Merging, SavedRow};
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::base::merge::partly_applied;
 use crate::wire::Target;
 
@@ -46,7 +46,7 @@ fn name_taken(table: &Table) -> Failure {
     Failure::invalid("page", message)
 }
 
-impl Edge {
+impl Service {
     /// Fails if one of these rows defines a table whose name belongs to another table with items.
     pub(super) async fn check_tables(
         &self,

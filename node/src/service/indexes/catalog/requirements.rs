@@ -9,7 +9,7 @@ use hansa_consistency::unstable::{Capability, Reason};
 use super::{Catalog, Definition};
 use crate::failure::Failure;
 use crate::format::upgrade_needed;
-use crate::service::Edge;
+use crate::service::Service;
 
 impl Definition {
     /// Whether a field has a JSON pointer as its source.
@@ -72,7 +72,7 @@ fn check_support(node: &str, is_supported: Option<bool>) -> Result<(), Failure> 
     }
 }
 
-impl Edge {
+impl Service {
     /// Rejects a definition with an option unless all nodes enforce it. An evicted node serves no strong writes, so it does not count.
     pub(in crate::service::indexes) fn check_nodes_enforce_requirements(
         &self,

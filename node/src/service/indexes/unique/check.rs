@@ -21,7 +21,7 @@ use super::{PAGE_WITHIN, RETRY_AFTER};
 use crate::failure::Failure;
 use crate::limits::{APPLY_WITHIN, STATUS_INTERVAL};
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::AppliedCatalog;
 
 /// The rows in one page, which are registered concurrently.
@@ -71,14 +71,14 @@ impl AppliedCatalog {
     }
 }
 
-impl Edge {
+impl Service {
     pub(in crate::service::indexes) fn checked_rows(&self, id: IndexId) -> u64 {
         let checks = lock(&self.indexes.unique.checks);
         checks.get(&id).map_or(0, |it| it.rows)
     }
 
     /// Runs this node's checks of whole indexes until the future is dropped.
-    pub(super) async fn check_existing_rows(self: &Arc<Edge>) {
+    pub(super) async fn check_existing_rows(self: &Arc<Service>) {
         let mut configuration = self.watch_configuration();
         let (checks, waits) = (&self.indexes.unique.checks, &self.indexes.unique.waits);
         loop {
@@ -152,7 +152,7 @@ impl Edge {
     }
 
     /// Checks the next page, or stores the result after the last page.
-    async fn advance_check(self: &Arc<Edge>, check: &mut Check) -> Result<(), Failure> {
+    async fn advance_check(self: &Arc<Service>, check: &mut Check) -> Result<(), Failure> {
         let applied = self.applied_catalog();
         let Some(index) = applied.unique_index(check.id) else {
             return Ok(());

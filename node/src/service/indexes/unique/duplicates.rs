@@ -9,13 +9,13 @@ use hansa_proto::v1;
 use hansa_proto::v1::scan_row::Content;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::{Options, Target};
 
 /// The rows of a page that are looked up concurrently.
 const QUERIES_AT_ONCE: usize = 128;
 
-impl Edge {
+impl Service {
     /// Validates a query for duplicates, and returns its index.
     pub(in crate::service) fn index_of_duplicates(
         &self,

@@ -23,7 +23,7 @@ use super::{PAGE_WITHIN, RETRY_AFTER};
 use crate::driver::QueuedRow;
 use crate::failure::Failure;
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::AppliedCatalog;
 
 /// The rows in one page, which are registered concurrently.
@@ -43,7 +43,7 @@ impl AppliedCatalog {
     }
 }
 
-impl Edge {
+impl Service {
     /// Empties the queues of all keyspaces concurrently, until the driver ends.
     pub(super) async fn check_queued_rows(&self) {
         let (mut driver, mut runs) = (self.driver.clone(), FuturesUnordered::new());

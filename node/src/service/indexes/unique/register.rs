@@ -10,9 +10,9 @@ use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
 use hansa_consistency::unstable::transaction::{Call, Target, Verdict};
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
-impl Edge {
+impl Service {
     /// Registers a row that a strong read has returned. Returns `false` if another row owns its value.
     pub(super) async fn register_found(
         &self,
@@ -51,8 +51,8 @@ impl Edge {
             registers_owners: true,
             ..Call::new(vec![Target { row, reads, writes }], deadline)
         };
-        let edge = self.shared()?;
-        match edge
+        let service = self.shared()?;
+        match service
             .run_transaction(call, 0, |_| Ok(Verdict::Commit(vec![None])))
             .await
         {
@@ -91,9 +91,10 @@ impl Edge {
         let Some(round) = state.map(|it| it.round) else {
             return Ok(());
         };
-        let edge = self.shared()?;
+        let service = self.shared()?;
         // If several nodes replace the same round, only the first change has an effect.
-        edge.change_catalog(|it| Ok(it.set_check(id.number, round, None)))
+        service
+            .change_catalog(|it| Ok(it.set_check(id.number, round, None)))
             .await
             .map(drop)
     }

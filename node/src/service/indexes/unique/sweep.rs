@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::limits::SWEEP_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::store::View;
 
 /// The time between two sweeps. A node that learns late of a drop can write further owner rows until then.
@@ -30,9 +30,9 @@ const BATCH_ROWS: usize = 128;
 /// The time limit of one batch.
 const BATCH_WITHIN: Duration = Duration::from_secs(20);
 
-impl Edge {
+impl Service {
     /// Sweeps after each change of the configuration and periodically, until the future is dropped.
-    pub(crate) async fn delete_stale_owner_rows(self: &Arc<Edge>) {
+    pub(crate) async fn delete_stale_owner_rows(self: &Arc<Service>) {
         let mut configuration = self.watch_configuration();
         loop {
             if let Err(failure) = self.sweep_owner_rows().await {
@@ -46,7 +46,7 @@ impl Edge {
         }
     }
 
-    async fn sweep_owner_rows(self: &Arc<Edge>) -> Result<(), Failure> {
+    async fn sweep_owner_rows(self: &Arc<Service>) -> Result<(), Failure> {
         let mut ranges = self.stale_owner_ranges();
         while !ranges.is_empty() {
             let view = self.driver.durable_view().await;

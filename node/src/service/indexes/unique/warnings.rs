@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use crate::lock::lock;
 use crate::metrics::UniqueFigures;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How long a check may wait, or rows may stay queued, without a warning.
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
-impl Edge {
+impl Service {
     /// A warning for each index with duplicates or wrong types, for each check that has waited long, and for each queue that has long had rows.
     pub(in crate::service) fn unique_warnings(&self) -> Vec<String> {
         let (names, applied, state) = (self.names(), self.applied_catalog(), &self.indexes.unique);

@@ -14,7 +14,7 @@ use hansa_consistency::unstable::{Answer, Capability, Command, Reason, Reply, Re
 
 use super::checked_row;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::AppliedCatalog;
 
 /// The way in which a write is served.
@@ -75,7 +75,7 @@ fn item_of(request: &Request) -> Option<Item> {
     })
 }
 
-impl Edge {
+impl Service {
     /// Serves a write that a unique index could cover.
     ///
     /// The future is boxed, because a transaction can make further requests, and to keep the future of every request small.
@@ -141,8 +141,8 @@ impl Edge {
             needs_etags: true,
             ..Call::new(vec![item.target()], request.deadline)
         };
-        let edge = self.shared()?;
-        let committed = edge.run_transaction(call, bytes, move |values| {
+        let service = self.shared()?;
+        let committed = service.run_transaction(call, bytes, move |values| {
             Ok(evaluate(from_ref(&item), values))
         });
         let committed = committed.await.map_err(without_items)?;

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::{PAGE_WITHIN, RETRY_AFTER};
 use crate::failure::Failure;
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::indexes::AppliedCatalog;
 use crate::service::indexes::verify::values::ScanPosition;
 
@@ -57,7 +57,7 @@ impl AppliedCatalog {
     }
 }
 
-impl Edge {
+impl Service {
     /// Returns a function that inspects the values which a transaction is about to write.
     pub(in crate::service) fn type_inspector(
         &self,
@@ -84,7 +84,7 @@ impl Edge {
 
     /// Stores whether an index has rows of a wrong type. Does nothing if the index is not unique.
     pub(in crate::service::indexes) async fn store_wrong_types(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         number: u32,
         are_found: bool,
     ) -> Result<(), Failure> {
@@ -98,7 +98,7 @@ impl Edge {
 
     /// Scans the indexes of earlier versions until the future is dropped. It waits for stored format 6, because those versions would
     /// discard the result.
-    pub(super) async fn scan_older_indexes(self: &Arc<Edge>) {
+    pub(super) async fn scan_older_indexes(self: &Arc<Service>) {
         let mut configuration = self.watch_configuration();
         let mut running: Option<(IndexId, ScanPosition)> = None;
         loop {
@@ -128,7 +128,7 @@ impl Edge {
     }
 
     /// Stores this node's sightings until the future is dropped.
-    pub(super) async fn store_sightings(self: &Arc<Edge>) {
+    pub(super) async fn store_sightings(self: &Arc<Service>) {
         let sightings = &self.indexes.unique.sightings;
         loop {
             let next = lock(&sightings.numbers).first().copied();

@@ -15,7 +15,7 @@ use hansa_consistency::unstable::{Answer, Command, Reason, Request, Scan};
 use hansa_proto::v1;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The shards that one page scans concurrently.
 const PAGE_SHARDS: usize = 4;
@@ -82,7 +82,7 @@ pub(super) fn retain_samples(result: &mut v1::IndexVerification, is_shown: impl 
     }
 }
 
-impl Edge {
+impl Service {
     /// Scans one page of a keyspace that this node holds. Returns the position of the next page, unless this page was the last.
     pub(in crate::service::indexes) async fn scan_values(
         &self,
@@ -156,8 +156,8 @@ impl Edge {
         let is_last = position.open.is_empty() && position.started >= shards;
         position.has_wrong_types |= result.wrong_type > 0;
         if is_last {
-            let edge = self.shared()?;
-            let stored = edge.store_wrong_types(id.number, position.has_wrong_types);
+            let service = self.shared()?;
+            let stored = service.store_wrong_types(id.number, position.has_wrong_types);
             if let Err(failure) = stored.await {
                 result.error = failure.reason.to_owned();
             }

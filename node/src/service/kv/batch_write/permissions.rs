@@ -7,13 +7,13 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use super::Visible;
 use crate::access::Principal;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::Projection;
 use crate::service::security::needs::each_need;
 use crate::settings::Names;
 use crate::wire;
 
-impl Edge {
+impl Service {
     /// Checks the grants, fields and residency of a write to the keyspace or part `id`.
     pub(super) fn permit_batch_item(
         &self,

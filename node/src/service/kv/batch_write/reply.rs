@@ -8,7 +8,7 @@ use hansa_proto::v1;
 
 use super::Visible;
 use crate::failure::{Failure, FailureKind};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::fence;
 use crate::wire::{self, Options};
 
@@ -119,7 +119,7 @@ pub(super) fn check_common_failure(outcomes: &[ItemOutcome]) -> Result<(), Failu
         .map_or(Ok(()), |it| Err(it.clone()))
 }
 
-impl Edge {
+impl Service {
     /// `sessions` has the session of each item's request ID, or 0.
     pub(super) fn batch_reply(
         &self,

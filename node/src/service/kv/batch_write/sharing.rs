@@ -12,7 +12,7 @@ use super::reply::Results;
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::SHARED_ENTRY_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// Items that are sent to the core together.
 #[derive(PartialEq, Eq, Debug)]
@@ -99,7 +99,7 @@ fn shared_request(requests: &[Request], positions: &[usize]) -> Option<Request> 
     })
 }
 
-impl Edge {
+impl Service {
     /// Executes requests below level strong.
     pub(super) async fn submit_items(&self, requests: &[Request]) -> Results {
         let parts = divide(requests);

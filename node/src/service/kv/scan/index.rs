@@ -14,7 +14,7 @@ use hansa_proto::v1::RangeSelect;
 
 use super::range::{Extent, Query, UNBOUNDED, bounds};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::projection::Projection;
 use crate::settings::Names;
 use crate::wire::{self, Target};
@@ -39,7 +39,7 @@ impl QueriedIndex {
     }
 }
 
-impl Edge {
+impl Service {
     /// Looks up the index of a query, and validates the query's conditions.
     pub(in crate::service) fn queried_index(
         &self,

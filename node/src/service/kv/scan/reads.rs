@@ -20,7 +20,7 @@ use hansa_consistency::unstable::{Answer, Command, Reply, Scan};
 use super::stored_size;
 use crate::failure::Failure;
 use crate::limits::{PAGE_SHARDS_MAX, STRONG_PAGE_READ_BYTES_MAX, STRONG_PAGE_READ_ROWS_MAX};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::Options;
 
 /// The result of one read.
@@ -32,7 +32,7 @@ pub(super) struct Read {
 
 /// The reads of one assembly of a page.
 pub(super) struct Reads<'a> {
-    edge: &'a Edge,
+    service: &'a Service,
     options: &'a Options,
     mode: Mode,
     count: usize,
@@ -86,9 +86,9 @@ impl ReadSize {
 
 impl<'a> Reads<'a> {
     /// Reads at the requested level, one read after the other.
-    pub(super) fn direct(edge: &'a Edge, options: &'a Options) -> Reads<'a> {
+    pub(super) fn direct(service: &'a Service, options: &'a Options) -> Reads<'a> {
         Reads {
-            edge,
+            service,
             options,
             mode: Mode::Direct,
             count: 0,
@@ -98,29 +98,29 @@ impl<'a> Reads<'a> {
     }
 
     /// Reads that plan a strong page.
-    pub(super) fn planning(edge: &'a Edge, options: &'a Options) -> Reads<'a> {
+    pub(super) fn planning(service: &'a Service, options: &'a Options) -> Reads<'a> {
         Reads {
             mode: Mode::Planning(Plan::default()),
-            ..Reads::direct(edge, options)
+            ..Reads::direct(service, options)
         }
     }
 
     /// Sends the planned reads at the requested level, and returns reads that replay the results.
     pub(super) async fn into_replay(self) -> Result<Reads<'a>, Failure> {
-        let (edge, options) = (self.edge, self.options);
+        let (service, options) = (self.service, self.options);
         let Mode::Planning(plan) = self.mode else {
             return Ok(self);
         };
         let mut sent = Vec::with_capacity(plan.scans.len());
         for scan in &plan.scans {
-            sent.push(edge.execute(options.request(Command::Scan(scan.clone()))));
+            sent.push(service.execute(options.request(Command::Scan(scan.clone()))));
         }
         let replies = leading_replies(sent).await?;
         let slowest = replies.iter().map(|it| it.receipt.wan_round_trips).max();
         Ok(Reads {
             mode: Mode::Replaying(plan.scans.into_iter().zip(replies).collect()),
             round_trips: self.round_trips.saturating_add(slowest.unwrap_or(0)),
-            ..Reads::direct(edge, options)
+            ..Reads::direct(service, options)
         })
     }
 
@@ -168,7 +168,7 @@ impl<'a> Reads<'a> {
             plan.scans.push(scan.clone());
             request.level = Level::Eventual;
         }
-        let reply = self.edge.execute(request).await?;
+        let reply = self.service.execute(request).await?;
         let trips = reply.receipt.wan_round_trips;
         self.round_trips = self.round_trips.saturating_add(trips);
         Ok(reply)

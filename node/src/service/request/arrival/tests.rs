@@ -28,12 +28,12 @@ impl Encoding for FixedLists {
 }
 
 fn arrival<'a>(
-    edge: &'a Edge,
+    service: &'a Service,
     shown: &'a Credentials,
     length: Option<usize>,
 ) -> Arrival<'a, FixedLists> {
     Arrival {
-        edge,
+        service,
         shown,
         caller: shown.connection,
         encoding: FixedLists,
@@ -54,7 +54,7 @@ async fn body_gets_the_same_charge_with_and_without_a_declared_length() {
     for count in [0, 1, 2, 8] {
         let length = count * CHUNK_BYTES;
         for declared in [Some(length), None] {
-            let (arrival, mut body) = (arrival(&node.edge, &shown, declared), Bytes::new());
+            let (arrival, mut body) = (arrival(&node.service, &shown, declared), Bytes::new());
             let charge = arrival.admit(&mut body, &mut chunks(count)).await.unwrap();
             assert_eq!(body.len(), length);
             assert_eq!(charge.bytes(), REQUEST_BASE_BYTES + 2 * length + LIST_BYTES);
@@ -70,7 +70,7 @@ async fn small_body_is_copied_only_if_it_arrives_in_several_chunks() {
         for split in [0, 4, sent.len()] {
             let parts = [sent.slice(..split), sent.slice(split..)];
             let mut rest = stream::iter(parts.map(Ok::<Bytes, ()>));
-            let (arrival, mut body) = (arrival(&node.edge, &shown, declared), Bytes::new());
+            let (arrival, mut body) = (arrival(&node.service, &shown, declared), Bytes::new());
             arrival.admit(&mut body, &mut rest).await.unwrap();
             assert_eq!(body, sent);
             assert_eq!(body.as_ptr() == sent.as_ptr(), split != 4, "{split}");
@@ -82,7 +82,7 @@ async fn small_body_is_copied_only_if_it_arrives_in_several_chunks() {
 async fn oversized_body_is_rejected_as_soon_as_its_size_is_known() {
     let (node, shown) = (run(ALONE).await, anybody());
     for (declared, unread) in [(Some(10 * CHUNK_BYTES), 10), (None, 1)] {
-        let (arrival, mut rest) = (arrival(&node.edge, &shown, declared), chunks(10));
+        let (arrival, mut rest) = (arrival(&node.service, &shown, declared), chunks(10));
         let admitted = arrival.admit(&mut Bytes::new(), &mut rest).await;
         assert!(matches!(admitted, Err(BodyError::TooLarge(LENGTH_MAX))));
         assert_eq!(rest.count().await, unread);
@@ -93,11 +93,11 @@ async fn oversized_body_is_rejected_as_soon_as_its_size_is_known() {
 async fn waiting_body_is_read_only_if_it_shares_a_window() {
     let (node, shown) = (run(ALONE).await, anybody());
     for (shares_window, unread) in [(true, 0), (false, 2)] {
-        let budget = node.edge.budget();
+        let budget = node.service.budget();
         let held = budget.force(BudgetPart::Requests, Caller::fresh(), BUDGET_PART_BYTES);
         let arrival = Arrival {
             shares_window,
-            ..arrival(&node.edge, &shown, Some(2 * CHUNK_BYTES))
+            ..arrival(&node.service, &shown, Some(2 * CHUNK_BYTES))
         };
         let (mut body, mut rest) = (Bytes::new(), chunks(2));
         assert!(arrival.admit(&mut body, &mut rest).now_or_never().is_none());

@@ -244,7 +244,7 @@ impl LocalNode {
                 let written = self.write_internal(address, expect, value, ttl, options);
                 return Ok((written.await?, v1::ReplyHeader::default()));
             }
-            let (edge, id) = (&self.0, self.plain_keyspace(&address.keyspace)?);
+            let (service, id) = (&self.0, self.plain_keyspace(&address.keyspace)?);
             let (keyspace, key) = (address.keyspace.clone(), address.key.clone());
             let (sort, options, ttl_ms) =
                 (address.sort.clone(), Some(options), ttl.as_millis() as u64);
@@ -259,7 +259,7 @@ impl LocalNode {
                         ttl_ms,
                         ..Default::default()
                     };
-                    let reply = edge.put(request, None).await?;
+                    let reply = service.put(request, None).await?;
                     (reply.etag, reply.header)
                 }
                 (None, None) => {
@@ -270,7 +270,7 @@ impl LocalNode {
                         options,
                         ..Default::default()
                     };
-                    let reply = edge.delete(request, None).await?;
+                    let reply = service.delete(request, None).await?;
                     (reply.etag, reply.header)
                 }
                 (Some(expect), value) => {
@@ -289,7 +289,7 @@ impl LocalNode {
                         ttl_ms,
                         ..Default::default()
                     };
-                    let swap = edge
+                    let swap = service
                         .compare_and_set_or_read(Some(id), request, None)
                         .boxed();
                     let reply = swap.await?;
@@ -315,17 +315,17 @@ impl LocalNode {
                 Query::Scan(it) => &it.keyspace,
                 Query::Index(it) => &it.keyspace,
             })?;
-            let (edge, position) = (&self.0, (token, size, Some(options)));
+            let (service, position) = (&self.0, (token, size, Some(options)));
             let (rows, next, header) = match query.clone() {
                 Query::Scan(mut it) => {
                     (it.page_token, it.page_size, it.options) = position;
-                    let reply = edge.scan(it, None).boxed().await?;
+                    let reply = service.scan(it, None).boxed().await?;
                     (reply.rows, reply.next_page_token, reply.header)
                 }
                 Query::Index(mut it) => {
                     (it.page_token, it.page_size, it.options) = position;
-                    let index = edge.queried_index(&edge.names(), &it)?;
-                    let reply = edge.query_index(it, &index, None, None).boxed().await?;
+                    let index = service.queried_index(&service.names(), &it)?;
+                    let reply = service.query_index(it, &index, None, None).boxed().await?;
                     (reply.rows, reply.next_page_token, reply.header)
                 }
             };
@@ -346,10 +346,11 @@ impl LocalNode {
         mut evaluate: Evaluate,
     ) -> BoxFuture<'_, Result<(Vec<Observed>, v1::ReplyHeader), Failure>> {
         let served = async move {
-            let (edge, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
+            let (service, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
             for (address, access) in &rows {
                 if address.is_internal() {
-                    edge.require_capability(Capability::EndpointRows, edge.after(within))
+                    service
+                        .require_capability(Capability::EndpointRows, service.after(within))
                         .await?;
                 }
                 targets.push(Target {
@@ -361,10 +362,10 @@ impl LocalNode {
             let first = targets.first().map(|it| it.row.shard().keyspace);
             let call = Call {
                 read_bytes_max: READ_BYTES_MAX,
-                ..Call::new(targets, edge.after(within))
+                ..Call::new(targets, service.after(within))
             };
 
-            let committed = edge
+            let committed = service
                 .run_transaction(call, bytes.min(READ_BYTES_MAX), move |values| {
                     Ok(evaluate(values))
                 })
@@ -374,9 +375,9 @@ impl LocalNode {
                     "the transaction has committed, but its results were lost; read its rows";
                 return Err(Failure::internal(message));
             }
-            let mut header = edge.header_at(v1::Level::Strong, &committed.reply);
+            let mut header = service.header_at(v1::Level::Strong, &committed.reply);
             if let Some(id) = first {
-                name_level(&edge.names(), id, &mut header);
+                name_level(&service.names(), id, &mut header);
             }
             Ok((committed.read, header))
         };

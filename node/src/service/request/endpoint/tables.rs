@@ -11,7 +11,7 @@ use super::{Client, LocalNode};
 use crate::access::Credentials;
 use crate::access::grant::{Need, Verb};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The tables of an endpoint.
 pub trait Tables: Send + Sync {
@@ -37,7 +37,7 @@ impl LocalNode {
     }
 }
 
-impl Edge {
+impl Service {
     fn endpoint_tables(&self) -> Option<Arc<dyn Tables>> {
         self.requests.tables.get()?.upgrade()
     }

@@ -17,7 +17,7 @@ use super::view::show_error;
 use super::{LOCAL_WITHIN, Link};
 use crate::failure::Failure;
 use crate::limits::PAGE_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How often the count is refreshed without a write.
 const COUNT_EVERY: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ impl Link {
     }
 }
 
-impl Edge {
+impl Service {
     /// Reserves space in the backlog for a write. Close to the limit, waits until the earlier writes are counted.
     pub(super) async fn reserve_backlog<'a>(
         &self,

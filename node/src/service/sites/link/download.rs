@@ -26,7 +26,7 @@ use super::view::{Download, show_error};
 use super::{Backoff, LOCAL_WITHIN, Link};
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{ROWS_AT_ONCE, one_write};
 use crate::wire::Target;
@@ -56,12 +56,12 @@ impl Source {
 /// The host of one download.
 #[derive(Clone)]
 pub(super) struct PrefixHost {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     link: Arc<Link>,
     source: Source,
 }
 
-impl Edge {
+impl Service {
     /// The progress of a download that has not run since the link started.
     pub(super) async fn stored_download(&self, source: &Source) -> Result<Download, Failure> {
         let stored: StoredPosition = self.load_message(source.row()).await?;
@@ -80,9 +80,9 @@ impl Edge {
     }
 
     /// Keeps the copy of a prefix current, until the future is dropped.
-    pub(super) async fn follow_prefix(self: Arc<Edge>, link: Arc<Link>, source: Source) {
+    pub(super) async fn follow_prefix(self: Arc<Service>, link: Arc<Link>, source: Source) {
         let host = PrefixHost {
-            edge: self,
+            service: self,
             link: Arc::clone(&link),
             source: source.clone(),
         };
@@ -144,7 +144,7 @@ impl Edge {
 
 impl PrefixHost {
     fn target(&self) -> Result<Target, Failure> {
-        let target = self.edge.target(&self.source.keyspace).ok();
+        let target = self.service.target(&self.source.keyspace).ok();
         target
             .filter(|it| it.id == self.source.id)
             .ok_or_else(Failure::unknown_keyspace)
@@ -170,15 +170,15 @@ impl SiteStore for PrefixHost {
     type Error = LinkError;
 
     async fn load(&self, row: Row) -> Result<Option<Bytes>, LinkError> {
-        Ok(self.edge.load_register(row).await?)
+        Ok(self.service.load_register(row).await?)
     }
 
     async fn save(&self, row: Row, value: Option<Bytes>) -> Result<Hlc, LinkError> {
-        Ok(self.edge.save_register(row, value).await?)
+        Ok(self.service.save_register(row, value).await?)
     }
 
     fn now(&self) -> Now {
-        self.edge.driver.now()
+        self.service.driver.now()
     }
 }
 
@@ -213,7 +213,7 @@ impl DownloadHost for PrefixHost {
 
     async fn write_copies(&self, rows: &[SiteRow], offset_ms: i64) -> Result<(), LinkError> {
         let target = self.target()?;
-        Ok(self.edge.write_copies(target, rows, offset_ms).await?)
+        Ok(self.service.write_copies(target, rows, offset_ms).await?)
     }
 
     fn begin_sweep(&self, began: Hlc) -> Result<(Sweep, ValueType), LinkError> {
@@ -225,7 +225,7 @@ impl DownloadHost for PrefixHost {
     }
 
     async fn continue_sweep(&self, sweep: &mut Sweep) -> Result<Option<Vec<Row>>, LinkError> {
-        Ok(sweep.next(&self.edge).await?)
+        Ok(sweep.next(&self.service).await?)
     }
 
     fn report_reload(&self, why: &str) {

@@ -15,7 +15,7 @@ use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::store::overlay::{Overlay, Pending};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -96,10 +96,10 @@ impl StaleCopies {
     }
 }
 
-impl Edge {
+impl Service {
     /// Whether the change history of a keyspace still has an entry from this time or earlier.
     pub(super) async fn keeps_history_until(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         id: KeyspaceId,
         until: Hlc,
     ) -> Result<bool, Failure> {

@@ -18,7 +18,7 @@ use super::keyspaces::name_conflict;
 use super::view::{Download, Linked};
 use crate::access::Denial;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::settings::Names;
 
 /// The longest time for which a read with a staleness bound waits for the hub, and how often it looks.
@@ -61,7 +61,7 @@ fn denied(why: String) -> Failure {
     Denial::NotGranted(why).into()
 }
 
-impl Edge {
+impl Service {
     pub(in crate::service) async fn execute_at_site(
         &self,
         link: &Link,

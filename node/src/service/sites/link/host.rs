@@ -21,12 +21,12 @@ use super::connection::LinkError;
 use super::pace::Pace;
 use crate::audit::timestamp;
 use crate::driver::Condition;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::messages::{Convert as _, description};
 
 /// The host of one task of the link.
 pub(super) struct SiteHost {
-    edge: Arc<Edge>,
+    service: Arc<Service>,
     link: Arc<Link>,
     /// By the keyspace's number.
     paces: BTreeMap<u32, Pace>,
@@ -35,9 +35,9 @@ pub(super) struct SiteHost {
 }
 
 impl SiteHost {
-    pub(super) fn new(edge: &Arc<Edge>, link: &Arc<Link>) -> SiteHost {
+    pub(super) fn new(service: &Arc<Service>, link: &Arc<Link>) -> SiteHost {
         SiteHost {
-            edge: Arc::clone(edge),
+            service: Arc::clone(service),
             link: Arc::clone(link),
             paces: BTreeMap::new(),
             reported: None,
@@ -49,15 +49,15 @@ impl SiteStore for SiteHost {
     type Error = LinkError;
 
     async fn load(&self, row: Row) -> Result<Option<Bytes>, LinkError> {
-        Ok(self.edge.load_register(row).await?)
+        Ok(self.service.load_register(row).await?)
     }
 
     async fn save(&self, row: Row, value: Option<Bytes>) -> Result<Hlc, LinkError> {
-        Ok(self.edge.save_register(row, value).await?)
+        Ok(self.service.save_register(row, value).await?)
     }
 
     fn now(&self) -> Now {
-        self.edge.driver.now()
+        self.service.driver.now()
     }
 }
 
@@ -92,7 +92,7 @@ impl UploadHost for SiteHost {
             page: Some(page),
             positions: request.positions.convert(),
             unsent_bytes,
-            lag_ms: self.link.lag(self.edge.driver.monotonic()).as_millis() as u64,
+            lag_ms: self.link.lag(self.service.driver.monotonic()).as_millis() as u64,
             hub_keyspace_id: request.hub_keyspace_id,
             report: report.clone(),
         };
@@ -114,7 +114,7 @@ impl UploadHost for SiteHost {
         let pace = self.paces.get(&u32::from(id.0));
         let page_bytes = pace.unwrap_or(&Pace::new()).page_bytes();
         let after = starts.unwrap_or_default().max(after);
-        let unsent = self.edge.read_unsent(id, after, page_bytes).await?;
+        let unsent = self.service.read_unsent(id, after, page_bytes).await?;
         let bytes = size_of(&unsent.writes);
         Ok((unsent, bytes))
     }
@@ -150,7 +150,7 @@ impl UploadHost for SiteHost {
     }
 
     fn is_disk_full(&self) -> bool {
-        self.edge.driver.condition() == Condition::DiskFull
+        self.service.driver.condition() == Condition::DiskFull
     }
 
     fn random(&self) -> u64 {

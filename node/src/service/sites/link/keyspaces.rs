@@ -23,7 +23,7 @@ use super::erasure::StaleCopies;
 use super::sweep::Sweep;
 use super::view::Download;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::Target;
 
 /// How often the site asks the hub for its grants.
@@ -176,7 +176,7 @@ impl Links {
 }
 
 struct Follower<'a> {
-    edge: &'a Arc<Edge>,
+    service: &'a Arc<Service>,
     link: &'a Arc<Link>,
     links: Links,
     /// The task of each download. Dropping a set stops its task.
@@ -191,15 +191,15 @@ struct Follower<'a> {
     erasures: BTreeMap<String, (Hlc, u64)>,
 }
 
-impl Edge {
+impl Service {
     pub(super) async fn load_links(&self) -> Result<Links, Failure> {
         self.load_message(link_row("keyspaces")).await
     }
 
     /// Follows the grants until the future is dropped.
-    pub(super) async fn follow_grants(self: &Arc<Edge>, link: &Arc<Link>, links: Links) {
+    pub(super) async fn follow_grants(self: &Arc<Service>, link: &Arc<Link>, links: Links) {
         let mut follower = Follower {
-            edge: self,
+            service: self,
             link,
             links,
             downloads: BTreeMap::new(),
@@ -249,7 +249,7 @@ impl Follower<'_> {
             return Ok(());
         }
         self.rules = (hub.rules_version, Instant::now());
-        let (names, mut next) = (self.edge.names(), self.links.clone());
+        let (names, mut next) = (self.service.names(), self.links.clone());
         // A dropped keyspace has its rows until it is purged.
         let exists =
             |name: &str| names.keyspace(name).is_some() || names.dropped().any(|it| it.0 == name);
@@ -262,17 +262,17 @@ impl Follower<'_> {
 
     /// Takes the next steps of the erasures (`erasure.rs`). Returns whether any is unfinished.
     async fn erase(&mut self) -> Result<bool, Failure> {
-        let (edge, described) = (self.edge, self.link.view().described.clone());
+        let (service, described) = (self.service, self.link.view().described.clone());
         let mut next = self.links.clone();
         if let Some(hub) = &described {
-            next.stale.begin(&hub.restricted, edge.hlc());
+            next.stale.begin(&hub.restricted, service.hlc());
         }
         self.store(next.clone()).await?;
         let (erasing, mut discarded) = (next.stale.erasing(), BTreeSet::new());
         self.erasures
             .retain(|name, it| erasing.get(name) == Some(&it.0));
         for (name, until) in erasing {
-            let requests = edge.erasure_requests()?;
+            let requests = service.erasure_requests()?;
             if let Some((_, number)) = self.erasures.get(&name) {
                 if requests.is_served(*number) {
                     next.stale.finish(&name, until);
@@ -284,12 +284,12 @@ impl Follower<'_> {
                 continue;
             }
             // A keyspace that was dropped at the site has its history until it is purged.
-            if edge.names().dropped().any(|it| it.0 == name) {
+            if service.names().dropped().any(|it| it.0 == name) {
                 continue;
             }
-            let id = edge.target(&name).ok().map(|it| it.id);
+            let id = service.target(&name).ok().map(|it| it.id);
             match id {
-                Some(id) if edge.keeps_history_until(id, until).await? => {
+                Some(id) if service.keeps_history_until(id, until).await? => {
                     discarded.insert(id);
                 }
                 _ => {
@@ -299,12 +299,12 @@ impl Follower<'_> {
         }
         let (discarded, row) = (DiscardedHistory(discarded), DiscardedHistory::row());
         if self.discarded.is_none() {
-            let stored = edge.load_register(row.clone()).await?;
+            let stored = service.load_register(row.clone()).await?;
             self.discarded = stored.is_none().then(DiscardedHistory::default);
         }
         if self.discarded.as_ref() != Some(&discarded) {
             let record = (!discarded.0.is_empty()).then(|| discarded.to_record());
-            edge.save_register(row, record).await?;
+            service.save_register(row, record).await?;
             self.discarded = Some(discarded);
         }
         let is_erasing = !next.stale.erasing().is_empty();
@@ -314,7 +314,7 @@ impl Follower<'_> {
 
     async fn store(&mut self, next: Links) -> Result<(), Failure> {
         if next != self.links {
-            self.edge
+            self.service
                 .save_register(link_row("keyspaces"), Some(next.encode_to_vec().into()))
                 .await?;
             self.links = next;
@@ -349,12 +349,12 @@ impl Follower<'_> {
 
     /// Makes the site match the stored links.
     async fn set_up(&mut self) {
-        let edge = self.edge;
+        let service = self.service;
         let is_wanted = |it: &Source| {
             let stored = self.links.keyspaces.get(&it.keyspace).map(|it| &it.link);
             stored
                 .is_some_and(|link| link.problem.is_empty() && link.downloads.contains(&it.prefix))
-                && edge
+                && service
                     .target(&it.keyspace)
                     .is_ok_and(|target| target.id == it.id)
         };
@@ -365,7 +365,7 @@ impl Follower<'_> {
         for (_, mut task) in stopped {
             task.shutdown().await;
         }
-        let names = edge.names();
+        let names = service.names();
         self.link
             .view()
             .backlogs
@@ -392,8 +392,8 @@ impl Follower<'_> {
     }
 
     async fn set_up_keyspace(&mut self, name: &str, stored: &StoredLink) -> Result<(), Failure> {
-        let (edge, granted) = (self.edge, &stored.link);
-        if edge.target(name).is_err() {
+        let (service, granted) = (self.service, &stored.link);
+        if service.target(name).is_err() {
             if granted.downloads.is_empty() && granted.uploads.is_empty()
                 || !granted.problem.is_empty()
             {
@@ -408,14 +408,15 @@ impl Follower<'_> {
                 format!("keyspaces.{name}.type={}", granted.r#type),
                 format!("keyspaces.{name}.shards={SHARDS}"),
             ];
-            edge.decide(&v1::ApplyTopologyRequest {
-                set,
-                ..v1::ApplyTopologyRequest::default()
-            })
-            .await?;
+            service
+                .decide(&v1::ApplyTopologyRequest {
+                    set,
+                    ..v1::ApplyTopologyRequest::default()
+                })
+                .await?;
             tracing::info!(keyspace = name, "created a keyspace that the hub grants");
         }
-        let target = edge.target(name)?;
+        let target = service.target(name)?;
         if stored.is_uploaded {
             self.start_backlog(name, target.id, stored).await?;
         }
@@ -430,7 +431,7 @@ impl Follower<'_> {
         let mut stopped = BTreeMap::new();
         for source in granted.downloads.iter().map(source) {
             if !self.downloads.contains_key(&source) {
-                let progress = edge.stored_download(&source).await?;
+                let progress = service.stored_download(&source).await?;
                 stopped.insert(source.prefix, progress);
             }
         }
@@ -452,7 +453,7 @@ impl Follower<'_> {
             if granted.problem.is_empty() {
                 self.downloads.entry(source.clone()).or_insert_with(|| {
                     let mut task = JoinSet::new();
-                    task.spawn(Arc::clone(edge).follow_prefix(Arc::clone(self.link), source));
+                    task.spawn(Arc::clone(service).follow_prefix(Arc::clone(self.link), source));
                     task
                 });
             }
@@ -483,7 +484,7 @@ impl Follower<'_> {
         if starts == Hlc::ZERO {
             let mut next = self.links.clone();
             starts = self
-                .edge
+                .service
                 .save_register(link_row("keyspaces"), Some(next.encode_to_vec().into()))
                 .await?;
             next.keyspaces
@@ -507,7 +508,7 @@ impl Follower<'_> {
         target: Target,
         stored: &StoredLink,
     ) -> Result<(), Failure> {
-        let (edge, downloads) = (self.edge, &stored.link.downloads);
+        let (service, downloads) = (self.service, &stored.link.downloads);
         for prefix in stored.withdrawn.iter().collect::<BTreeSet<_>>() {
             let source = Source {
                 keyspace: name.to_owned(),
@@ -518,12 +519,12 @@ impl Follower<'_> {
             if let Some(mut task) = self.downloads.remove(&source) {
                 task.shutdown().await;
             }
-            edge.save_register(source.row(), None).await?;
+            service.save_register(source.row(), None).await?;
             let mut sweep = Sweep::new(target, prefix.clone(), Hlc(u64::MAX));
-            while let Some(rows) = sweep.next(edge).await? {
+            while let Some(rows) = sweep.next(service).await? {
                 let mut rows: Vec<SiteRow> = rows.iter().map(keyed).collect::<Result<_, _>>()?;
                 rows.retain(|row| !downloads.iter().any(|it| row.key.starts_with(it)));
-                edge.write_copies(target, &rows, 0).await?;
+                service.write_copies(target, &rows, 0).await?;
             }
         }
         let mut next = self.links.clone();
@@ -547,7 +548,7 @@ impl Follower<'_> {
             .collect();
         let held = HeldHistory(held);
         if self.held.as_ref() != Some(&held) {
-            self.edge
+            self.service
                 .save_register(HeldHistory::row(), Some(held.to_record()))
                 .await?;
             self.held = Some(held);
@@ -557,14 +558,14 @@ impl Follower<'_> {
 
     /// Updates the address that the topology reports to clients, if the site now listens elsewhere.
     async fn report_address(&self) -> Result<(), Failure> {
-        let (names, wanted) = (self.edge.names(), &self.link.client_address);
+        let (names, wanted) = (self.service.names(), &self.link.client_address);
         match names
-            .node_names(self.edge.node)
+            .node_names(self.service.node)
             .filter(|it| it.client_address != *wanted)
         {
             Some(node) => {
                 let set = vec![format!("nodes.{}.client_address={wanted}", node.name)];
-                self.edge
+                self.service
                     .decide(&v1::ApplyTopologyRequest {
                         set,
                         ..v1::ApplyTopologyRequest::default()

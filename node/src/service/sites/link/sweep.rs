@@ -16,7 +16,7 @@ use hansa_consistency::sites::may_differ;
 
 use crate::failure::Failure;
 use crate::limits::SWEEP_BYTES_MAX;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::sites::COUNTERS_MAX;
 use crate::store::View;
 use crate::wire::Target;
@@ -48,14 +48,17 @@ impl Sweep {
     }
 
     /// Returns the next batch of rows, which may be empty, or `None` at the end.
-    pub(super) async fn next(&mut self, edge: &Arc<Edge>) -> Result<Option<Vec<Row>>, Failure> {
+    pub(super) async fn next(
+        &mut self,
+        service: &Arc<Service>,
+    ) -> Result<Option<Vec<Row>>, Failure> {
         if self.shard >= self.target.policy.shards {
             return Ok(None);
         }
-        let view = edge.driver.durable_view().await;
-        let view = view.map_err(|it| Failure::from_refusal(edge.names().cluster(), it))?;
+        let view = service.driver.durable_view().await;
+        let view = view.map_err(|it| Failure::from_refusal(service.names().cluster(), it))?;
         let mut sweep = self.clone();
-        let (sweep, rows) = edge
+        let (sweep, rows) = service
             .blocking(move |_| sweep.read(&*view).map(|rows| (sweep, rows)))
             .await?
             .map_err(Failure::internal)?;

@@ -15,7 +15,7 @@ use super::host::{SiteHost, publish};
 use super::view::{Backlog, show_error};
 use super::{Backoff, Link};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How often the site sends a page without rows. A copy of the site's directory is rejected once the site has sent another page.
 const CONTACT_EVERY: Duration = Duration::from_secs(30);
@@ -33,10 +33,10 @@ struct Schedule {
     insufficient: Option<Vec<Bytes>>,
 }
 
-impl Edge {
+impl Service {
     /// Loads the outbox, or creates the identity of a new site, and publishes both in the view.
     pub(super) async fn load_outbox(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         link: &Arc<Link>,
     ) -> Result<Uploader<SiteHost>, Failure> {
         let mut uploader = Uploader::new(SiteHost::new(self, link));

@@ -10,7 +10,7 @@ use hansa_proto::v1;
 use super::wire::ReplyOptions;
 use super::{Start, is_specific_to_node};
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::ServedPage;
 
 /// The longest time between a write and its first log entry, except during an outage.
@@ -37,7 +37,7 @@ fn rank(result: &Result<CheckedPage, Failure>, local: &Failure) -> (u8, Option<u
     }
 }
 
-impl Edge {
+impl Service {
     /// Returns a page and the text of its cursor. If no history shows whether a version is a repeat, it counts as one if it was logged late.
     pub(in crate::service) async fn changes_from_any_region(
         &self,

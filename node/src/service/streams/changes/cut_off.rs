@@ -10,7 +10,7 @@ use super::ChangesQuery;
 use super::wire::ReplyOptions;
 use crate::failure::Failure;
 use crate::limits::STABLE_ELSEWHERE_AFTER;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::ServedPage;
 
 /// How often a waiting call checks whether the node is cut off.
@@ -36,7 +36,7 @@ async fn unless_cut_off<T, E>(
     }
 }
 
-impl Edge {
+impl Service {
     /// Reads a page of a stable stream. Continues at the neighbors if this node is cut off, also during the call's wait.
     pub(super) async fn read_stable(
         &self,

@@ -10,12 +10,12 @@ use hansa_consistency::key::ShardId;
 use hansa_consistency::unstable::Reason;
 
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How often a waiting call checks the disk.
 pub(super) const DISK_CHECKED_EVERY: Duration = Duration::from_secs(2);
 
-impl Edge {
+impl Service {
     /// Fails if other replicas may have new changes that this node cannot store.
     pub(super) fn check_stores_changes(&self, filter: &Filter) -> Result<(), Failure> {
         let trouble = if !self.driver.accepts_proposals() {

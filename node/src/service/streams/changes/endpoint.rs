@@ -20,7 +20,7 @@ use super::wire::ReplyOptions;
 use super::{ChangesQuery, is_specific_to_node, late};
 use crate::failure::Failure;
 use crate::feed::FeedKind;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How long the search for a version waits for changes, before it checks whether the version can still arrive.
 const SEARCH_WAIT_MS: u32 = 100;
@@ -40,7 +40,7 @@ pub(super) fn select_endpoint_rows(options: &mut ReplyOptions, wanted: &mut Chan
     wanted.filter = wanted.filter.for_endpoint_rows();
 }
 
-impl Edge {
+impl Service {
     /// Reads a page of the changes to the internal rows of endpoints. The cluster must write stored format 5, because an older node would
     /// return the rows of clients instead.
     pub(in crate::service) async fn changes_of_endpoint_rows(

@@ -27,7 +27,7 @@ use crate::limits::{
     GATHERED_CALLS_MAX, GATHERED_ROUNDS, GATHERED_WITHIN, MESSAGE_BYTES_MAX, PAGE_BYTES_MAX,
 };
 use crate::mutant::core_rules;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::{ServedPage, decode_changes_error};
 
 /// How long a request waits during rebalancing for the nodes of a region to agree on whether the old or the new replicas serve a shard.
@@ -42,7 +42,7 @@ type NodeFailure = (Option<NodeId>, Failure);
 
 /// One call that reads from several nodes, with the shards that each node serves.
 struct Gathering<'a> {
-    edge: &'a Edge,
+    service: &'a Service,
     request: &'a v1::ChangesRequest,
     reply_options: &'a ReplyOptions,
     wanted: &'a ChangesQuery,
@@ -78,7 +78,7 @@ fn decisive(earlier: Failure, later: Failure) -> Failure {
     if is_kept { earlier } else { later }
 }
 
-impl Edge {
+impl Service {
     /// Serves a request that failed at this node with the error `local`. If another node also fails, tries the remaining replicas of
     /// its shards.
     pub(super) async fn gather(
@@ -125,7 +125,7 @@ impl Edge {
             };
             let is_rebalancing = self.names().under_way().is_some();
             let gathering = Gathering {
-                edge: self,
+                service: self,
                 request,
                 reply_options,
                 wanted,
@@ -428,7 +428,7 @@ impl Gathering<'_> {
     }
 
     fn meet(&self, shares: &[ServedPage], more: &[&Context]) -> Context {
-        let names = self.edge.names();
+        let names = self.service.names();
         let ends = shares.iter().map(|it| &it.page.cursor.times);
         let all: Vec<&Context> = ends.chain(more.iter().copied()).collect();
         let keyspace = self.reply_options.source.0;
@@ -442,7 +442,7 @@ impl Gathering<'_> {
 
     /// The request that starts at a cursor, or at the current time.
     fn from(&self, cursor: Option<&Cursor>) -> v1::ChangesRequest {
-        let text = cursor.map(|it| self.edge.cursor_text(self.reply_options, it));
+        let text = cursor.map(|it| self.service.cursor_text(self.reply_options, it));
         v1::ChangesRequest {
             from: text.map(v1::changes_request::From::Cursor),
             ..self.request.clone()
@@ -477,11 +477,11 @@ impl Gathering<'_> {
             deadline_ms: left(self.wanted.deadline).max(1),
             ..v1::RequestOptions::default()
         });
-        let requested_stage = self.edge.cursor_stage(self.reply_options, &request);
-        let names = self.edge.names();
+        let requested_stage = self.service.cursor_stage(self.reply_options, &request);
+        let names = self.service.names();
         let share = v1::PeerChangesRequest {
             cluster_id: names.cluster_id().to_owned(),
-            node: names.node_name(self.edge.node).to_owned(),
+            node: names.node_name(self.service.node).to_owned(),
             request: Some(request),
             shards: self.shares.get(&node).cloned().unwrap_or_default(),
             until: until.map(Context::to_record),
@@ -490,7 +490,7 @@ impl Gathering<'_> {
             log: self.wanted.is_log,
             endpoint_rows: self.wanted.filter.selects_endpoint_rows(),
         };
-        let served = self.edge.fetch_share(node, share, requested_stage).await;
+        let served = self.service.fetch_share(node, share, requested_stage).await;
         served.map_err(|it| (Some(node), it))
     }
 }

@@ -20,7 +20,7 @@ use hansa_proto::v1::changes_request::From;
 use super::{ChangesQuery, ReplyOptions, is_specific_to_node};
 use crate::access::Principal;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::wire::unix_ms;
 
@@ -57,10 +57,10 @@ fn logged_changes(changes: &[RowChange], by_region: bool) -> Result<Vec<LoggedCh
     Ok(changes)
 }
 
-impl Edge {
+impl Service {
     /// Authorizes, audits and serves `Admin.ReadLog`.
     pub(crate) async fn serve_read_log(
-        self: &Arc<Edge>,
+        self: &Arc<Service>,
         principal: &Principal,
         request: v1::ReadLogRequest,
         within: TransportTimeout,

@@ -10,7 +10,7 @@ use super::Start;
 use super::wire::ReplyOptions;
 use crate::failure::Failure;
 use crate::limits::CHANGES_STALLED_AFTER;
-use crate::service::Edge;
+use crate::service::Service;
 use crate::wire::ServedPage;
 
 /// The errors that show that the node cannot make progress, as opposed to an invalid request, load or a shutdown.
@@ -22,7 +22,7 @@ const STALLING_REASONS: [Reason; 5] = [
     Reason::Damaged,
 ];
 
-impl Edge {
+impl Service {
     /// Counts the request in `hansa_changes_stalled_total` if its reader is stalled.
     pub(super) fn count_if_stalled(
         &self,

@@ -24,7 +24,7 @@ use crate::driver::ChangeSource;
 use crate::failure::Failure;
 use crate::feed::FeedKind;
 use crate::limits::{CHANGES_WAIT_MAX_MS, CURSOR_BYTES_MAX, MESSAGE_BYTES_MAX, PIPE_REPLY_BYTES};
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::{TransportTimeout, bundle};
 use crate::wire::{self, ServedPage, Target};
 
@@ -55,7 +55,7 @@ pub(in crate::service) fn allow_for_waiting(body: &mut RequestBody) {
     }
 }
 
-impl Edge {
+impl Service {
     pub(super) fn parse_changes_request(
         &self,
         request: &v1::ChangesRequest,

@@ -21,14 +21,14 @@ use super::state::DeadLetterWrite;
 use crate::failure::Failure;
 use crate::json::Messages;
 use crate::limits::{CONSUMER_SAVED_EVERY, DEAD_LETTERS_AT_ONCE, DEAD_LETTERS_LIVE};
-use crate::service::Edge;
+use crate::service::Service;
 
 const MESSAGE: &str = "DeadLetter";
 
 static MESSAGES: LazyLock<Result<Messages, String>> =
     LazyLock::new(|| Messages::new().map_err(|it| it.to_string()));
 
-impl Edge {
+impl Service {
     /// Checks that the keyspace `name` can store the dead letters of `source`.
     pub(super) fn check_dead_letters(&self, source: KeyspaceId, name: &str) -> Result<(), Failure> {
         const FIELD: &str = "create.dead_letters";

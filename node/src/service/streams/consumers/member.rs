@@ -21,7 +21,7 @@ use crate::access::grant::KeyPrefixes;
 use crate::failure::Failure;
 use crate::limits::{CONSUMER_LEASE, CONSUMER_RENEWED_EVERY, CONSUMER_SAVED_EVERY};
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// How many times a slice retries a read that fails with `NOT_HERE`. After that, this node leaves the consumer to other nodes.
 const NOT_HERE_RETRIES: u32 = 3;
@@ -161,20 +161,20 @@ fn passes(failure: &Failure) -> bool {
     passing.into_iter().any(|it| failure.has_reason(it))
 }
 
-impl Edge {
+impl Service {
     /// Runs a task for each member, until the future is dropped.
-    pub(crate) async fn run_members(self: Arc<Edge>) {
+    pub(crate) async fn run_members(self: Arc<Service>) {
         let mut tasks = JoinSet::new();
         loop {
             self.streams.members.has_new.notified().await;
             while tasks.try_join_next().is_some() {}
             for (name, member) in std::mem::take(&mut *lock(&self.streams.members.new)) {
-                let edge = Arc::clone(&self);
+                let service = Arc::clone(&self);
                 tasks.spawn(async move {
-                    let outcome = edge.run_member(&name, &member).await;
-                    let is_rebalancing = edge.names().under_way().is_some();
+                    let outcome = service.run_member(&name, &member).await;
+                    let is_rebalancing = service.names().under_way().is_some();
                     let outcome = outcome.map_err(|it| for_workers(it, &name.1, is_rebalancing));
-                    lock(&edge.streams.members.all).remove(&name);
+                    lock(&service.streams.members.all).remove(&name);
                     member.send_modify(|it| it.ended = Some(outcome));
                 });
             }

@@ -29,12 +29,12 @@ use crate::limits::{
     CONSUMER_SAVED_EVERY, PARKED_AFTER, PARKED_CHUNK_BYTES, PARKED_SWEPT_EVERY,
     PARKED_WRITTEN_WITHIN,
 };
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The partition key of all manifests. The sort key is the snapshot's ID.
 const MANIFESTS: &[u8] = b"parked";
 
-impl Edge {
+impl Service {
     /// Restores the slice's parked changes, and then parks failing changes until the future is dropped.
     pub(super) async fn park_failing_changes(&self, held: HeldSlice<'_>) {
         self.restore_parked(held).await;

@@ -19,14 +19,14 @@ use crate::limits::{
     CHANGES_WAIT_MAX_MS, CONSUMER_ANSWER_MS, CONSUMER_OPEN_MAX, CONSUMER_WHY_BYTES, PAGE_BYTES_MAX,
     PULLED_DEFAULT,
 };
-use crate::service::Edge;
+use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::service::streams::changes;
 use crate::wire;
 
 /// Registers a pull as open until it completes or is dropped.
 struct Pulling<'a> {
-    edge: &'a Edge,
+    service: &'a Service,
     member: Member,
     /// The ID that the client chose, or 0.
     id: u64,
@@ -35,7 +35,7 @@ struct Pulling<'a> {
 }
 
 impl<'a> Pulling<'a> {
-    fn begin(edge: &'a Edge, member: Member, id: u64) -> Pulling<'a> {
+    fn begin(service: &'a Service, member: Member, id: u64) -> Pulling<'a> {
         let attempt = rand::random();
         member.send_modify(|state| {
             state.pulls += 1;
@@ -47,7 +47,7 @@ impl<'a> Pulling<'a> {
             }
         });
         Pulling {
-            edge,
+            service,
             member,
             id,
             attempt,
@@ -62,7 +62,7 @@ impl<'a> Pulling<'a> {
 impl Drop for Pulling<'_> {
     fn drop(&mut self) {
         self.member.send_if_modified(|state| {
-            (state.pulls, state.last_call_at) = (state.pulls - 1, self.edge.driver.monotonic());
+            (state.pulls, state.last_call_at) = (state.pulls - 1, self.service.driver.monotonic());
             if !self.is_canceled(state) {
                 state.waiting.remove(&self.id);
             }
@@ -119,7 +119,7 @@ fn bounded(
     }
 }
 
-impl Edge {
+impl Service {
     /// Serves a caller who may scan these prefixes. Also returns the definition of the consumer from which the deliveries come.
     pub(in crate::service) async fn pull(
         &self,

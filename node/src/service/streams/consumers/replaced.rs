@@ -9,13 +9,13 @@ use hansa_consistency::key::KeyspaceId;
 use super::state::Stored;
 use crate::limits::CONSUMERS_RETURN_WITHIN;
 use crate::lock::lock;
-use crate::service::Edge;
+use crate::service::Service;
 
 fn is_recent(ms: u64, now_ms: u64) -> bool {
     u128::from(now_ms.saturating_sub(ms)) < CONSUMERS_RETURN_WITHIN.as_millis()
 }
 
-impl Edge {
+impl Service {
     /// The cluster time, if a consumer of this keyspace that starts now may replace a lost one.
     pub(super) fn time_if_recently_restored(&self, keyspace: KeyspaceId) -> Option<u64> {
         let (restore, now_ms) = (self.restore_of_rows(keyspace)?, self.hlc().ms());

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::{Destination, is_value_of};
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::service::Edge;
+use crate::service::Service;
 
 /// The staleness bound for reading a quota. An undo waits this long before it reads, so that it sees any amount that an earlier attempt
 /// has subtracted.
@@ -56,7 +56,7 @@ fn may_lack_attempt(attempt: &[u8], read_ms: u64, staleness: Option<Duration>) -
     Duration::from_millis(read_ms.saturating_sub(ended_ms)) <= staleness
 }
 
-impl Edge {
+impl Service {
     /// Turns a quota from `after` back into `before`. A quota cannot be deleted, so it returns to 0 if `before` is `None`.
     pub(super) async fn undo_quota(
         &self,
