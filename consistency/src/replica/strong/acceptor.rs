@@ -98,8 +98,8 @@ impl Replica {
         else {
             return;
         };
-        if let Message::Delegated(batch) = &message {
-            self.note_delegates_responded(step.now.monotonic, batch);
+        if let Message::Delegated(delegation) = &message {
+            self.note_delegates_responded(step.now.monotonic, delegation);
         }
         let vote = vote.clone();
         let epoch = self.epoch_of(vote.row.shard());
@@ -117,7 +117,7 @@ impl Replica {
             Message::Promised {
                 ballot, promise, ..
             } => self.on_promised(step, from, &vote, ballot, promise),
-            Message::Delegated(batch) => self.on_delegated(step, batch),
+            Message::Delegated(delegation) => self.on_delegated(step, delegation),
             Message::Combined {
                 ballot, combined, ..
             } => self.on_combined(step, from, &vote, ballot, combined),
