@@ -9,9 +9,11 @@ mod view;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_proto::v1;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use self::expiry::Expiry;
@@ -49,6 +51,8 @@ struct Options {
     traceparent: String,
     /// The node that rejected the previous run, and may have reserved the rows for this run.
     node: Option<String>,
+    /// Whether a read of any run has fallen back from level session to eventual.
+    has_fallen_back: Arc<Mutex<bool>>,
 }
 
 impl Options {
@@ -124,6 +128,10 @@ impl Client {
 impl Session {
     /// Like [`Client::transaction`]. The function sees everything that the session has seen, and
     /// the session then sees the writes in every region.
+    ///
+    /// If the session's writes are in a region that is down, or do not arrive within half of the
+    /// remaining time, the function reads without them. Its reads are still checked. The transaction
+    /// can then commit in strong-only keyspaces, and fails with `SESSION_UNAVAILABLE` in others.
     pub fn transaction<'a, T, E, F>(
         &self,
         function: impl FnMut(Transaction) -> F + Send + 'a,
@@ -163,6 +171,7 @@ impl<'a, T, E> TransactionCall<'a, T, E> {
                 commit_level: Consistency::Strong,
                 traceparent: String::new(),
                 node: None,
+                has_fallen_back: Arc::default(),
             },
             function: Box::new(move |handle| Box::pin(function(handle))),
         }

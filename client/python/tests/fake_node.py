@@ -24,8 +24,10 @@ class Received:
     def body(self):
         return getattr(self.message, self.message.WhichOneof("body"))
 
-    def reply(self, session_token=b"", fence=0, projection=None, **fields):
-        receipt = pb.Receipt(served_by=self.node.hello.node, projection=projection and {"fields": projection})
+    def reply(self, session_token=b"", fence=0, projection=None, wish=None, **fields):
+        receipt = pb.Receipt(
+            served_by=self.node.hello.node, projection=projection and {"fields": projection}, wish=wish
+        )
         header = pb.ReplyHeader(session_token=session_token, fence=fence, receipt=receipt)
         name = self.message.WhichOneof("body")
         body = fields if name == "indexes" else {"header": header, **fields}

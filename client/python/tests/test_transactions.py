@@ -177,6 +177,19 @@ def test_async_function_ends_at_the_timeout_or_when_cancelled(fakes):
     assert fakes.inbox.empty()
 
 
+def test_function_stops_waiting_for_its_session_after_one_fallback(fakes, client, background):
+    call = background(client.session().transaction, lambda tx: [tx.get("k", it) for it in "abc"])
+    for met in (0, 1):
+        (read := fakes.next()).reply(wish=met)
+        session, eventual = read.body.options.wishes
+        assert (session.level, eventual.level) == (pb.LEVEL_SESSION, pb.LEVEL_EVENTUAL)
+        assert 0 < session.within_ms <= PATIENCE * 1000 / 2
+    (read := fakes.next()).reply()
+    assert read.body.options.level == pb.LEVEL_EVENTUAL
+    fakes.next().reject("SESSION_UNAVAILABLE")
+    assert (call.exception().reason, call.exception().applied) == ("SESSION_UNAVAILABLE", "no")
+
+
 def test_timeout_after_a_conflict_is_contention(fakes, client, background):
     call = background(client.transaction, lambda tx: tx.get("k", "a"))
     fakes.next().reply()

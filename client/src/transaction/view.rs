@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Expiry, Options};
-use crate::call::Caller;
-use crate::consistency::Consistency;
+use crate::call::{Call, Caller};
+use crate::consistency::{Consistency, Wish};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::key::{Field, Key};
-use crate::reply::{FailedItem, Found, Value};
+use crate::reply::{FailedItem, Found, Got, Value};
 use crate::transact::item::{Item, RowName, check_count};
 
 /// The rows that a function has used.
@@ -315,13 +315,36 @@ impl Transaction {
         if let Some(field) = &name.field {
             call = call.field(Field::Register(field.clone()));
         }
-        let found = self.options.apply(call).level(level).await?.found;
+        let call = self.options.apply(call);
+        let found = match level {
+            Consistency::Session => self.fetch_in_session(call).await?.found,
+            _ => call.level(level).await?.found,
+        };
         if let None | Some(Value::Bytes(_)) = found.value {
             return Ok(found);
         }
         let message = "a transaction supports only registers and register fields of maps";
         let error = Error::new(ErrorKind::Invalid, Applied::No, "WRONG_TYPE", message);
         Err(error.in_call("get", &name.keyspace))
+    }
+
+    /// Reads at level session if possible, or else at eventual. A commit in a strong-only keyspace
+    /// does not need the session's writes, so the reads must leave time for it.
+    async fn fetch_in_session(&self, call: Call<Got>) -> Result<Got, Error> {
+        // The lock is held during the read, so that only one of several concurrent reads waits.
+        let mut has_fallen_back = self.options.has_fallen_back.lock().await;
+        if *has_fallen_back {
+            return call.level(Consistency::Eventual).await;
+        }
+        let elapsed = self.options.started.elapsed();
+        let time_left = self.options.time.saturating_sub(elapsed);
+        let wishes = [
+            Wish::new(Consistency::Session).within(time_left / 2),
+            Wish::new(Consistency::Eventual),
+        ];
+        let got = call.wishes(wishes).await?;
+        *has_fallen_back = got.receipt.wish == Some(1);
+        Ok(got)
     }
 }
 

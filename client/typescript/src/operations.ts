@@ -358,6 +358,10 @@ export abstract class Operations {
    * The function runs again if a row that it read has changed, so it must not have other effects. If the deadline passes first,
    * the error is `CONTENDED`. After an error with `applied: "maybe"`, its last run may have committed.
    *
+   * In a session, the function sees the session's writes. If they are in a region that is down, or do not arrive within half of
+   * the remaining time, it reads without them. Its reads are still checked. The transaction can then commit in strong-only
+   * keyspaces, and fails with `SESSION_UNAVAILABLE` in others.
+   *
    * The deadline and the signal end the call even if the function is still waiting. Its writes are then discarded.
    */
   transaction<T>(work: (tx: Transaction) => T | Promise<T>, ...options: [options?: TransactionOptions]): Promise<T> {

@@ -203,6 +203,10 @@ class Runs {
   #node: string | undefined;
   /** The rows of the previous run. Undefined marks a row that has changed to an unknown value. */
   #known = new Map<string, Found | undefined>();
+  /** Whether a read has fallen back from level session to eventual. */
+  #hasFallenBack = false;
+  /** Resolves when the latest read in the session has ended. */
+  #lastSessionRead: Promise<unknown> = Promise.resolve();
 
   constructor(
     private readonly router: Router,
@@ -234,7 +238,7 @@ class Runs {
     if (this.#known.has(id)) return this.#known.get(id) ?? this.#get(row, wire.level(this.#level));
     if (this.#level === "regional") return this.#get(row, pb.Level.REGIONAL);
     try {
-      return await this.#get(row, this.session ? pb.Level.SESSION : pb.Level.EVENTUAL);
+      return await (this.session ? this.#getInSession(row) : this.#get(row, pb.Level.EVENTUAL));
     } catch (error) {
       // A grant can be limited to level strong.
       if (error instanceof HansaError && error.reason === "ACCESS_DENIED") return this.#get(row, pb.Level.STRONG);
@@ -287,10 +291,33 @@ class Runs {
     });
   }
 
-  async #get({ keyspace, key, sort, field }: pb.TransactItem, level: pb.Level): Promise<Found> {
-    const plan = { ...this.#remaining(), effect: "read", session: this.session, options: { level } } as const;
+  /**
+   * Reads at level session if possible, or else at eventual. A commit in a strong-only keyspace does not need the session's
+   * writes, so the reads must leave time for it.
+   */
+  #getInSession(row: pb.TransactItem): Promise<Found> {
+    // The reads run in turn, so that only one of several concurrent reads waits.
+    const read = this.#lastSessionRead.then(() => {
+      if (this.#hasFallenBack) return this.#get(row, pb.Level.EVENTUAL);
+      const withinMs = Math.ceil(this.#remaining().deadlineMs / 2);
+      return this.#get(row, pb.Level.SLA, [
+        create(pb.WishSchema, { level: pb.Level.SESSION, withinMs }),
+        create(pb.WishSchema, { level: pb.Level.EVENTUAL }),
+      ]);
+    });
+    this.#lastSessionRead = read.catch(() => undefined);
+    return read;
+  }
+
+  async #get({ keyspace, key, sort, field }: pb.TransactItem, level: pb.Level, wishes: pb.Wish[] = []): Promise<Found> {
+    const plan = { ...this.#remaining(), effect: "read", session: this.session, options: { level, wishes } } as const;
     try {
-      const { reply } = await execute(this.router, { case: "get", value: { keyspace, key, sort, field } }, plan);
+      const { reply, receipt } = await execute(
+        this.router,
+        { case: "get", value: { keyspace, key, sort, field } },
+        plan,
+      );
+      this.#hasFallenBack ||= receipt.wish === 1;
       return wire.found(reply);
     } catch (error) {
       if (!(error instanceof HansaError && LEVEL_UNAVAILABLE.includes(error.reason))) throw error;

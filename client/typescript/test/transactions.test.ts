@@ -255,6 +255,23 @@ describe("transaction", TIMEOUT, () => {
     });
   }
 
+  test("a function stops waiting for its session after one fallback", async (t) => {
+    const [client, node] = await oneNode(t);
+    const meet = (wish: number) => (it: Request) => it.succeed({}, { receipt: { wish } });
+    script([node], meet(0), meet(1), succeed(), abort("SESSION_UNAVAILABLE"));
+    const work = (tx: Transaction) => Promise.all(["a", "b", "c"].map((it) => tx.get("k", it)));
+    const call = client.session().transaction(work, { deadlineMs: 60_000 });
+    await failure(call, { reason: "SESSION_UNAVAILABLE", applied: "no" });
+    const reads = node.requests.slice(0, 3).map((it) => it.body.value.options);
+    assert.deepEqual(
+      reads.map((it) => it?.level),
+      [Level.SLA, Level.SLA, Level.EVENTUAL],
+    );
+    const [session, eventual] = reads[0]?.wishes ?? [];
+    assert.deepEqual([session?.level, eventual?.level], [Level.SESSION, Level.EVENTUAL]);
+    assert.ok(session && session.withinMs > 0 && session.withinMs <= 30_000);
+  });
+
   test("a timeout after a conflict is contention, and hides an error from unvalidated reads", async (t) => {
     const [client, node] = await oneNode(t);
     const conflict = abort("CONDITION_FAILED", { current: row("1") });

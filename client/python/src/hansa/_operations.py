@@ -630,6 +630,10 @@ class AsyncOperations:
         An AsyncClient cancels the function when the timeout passes. A Client cannot interrupt the function, but does not
         commit its writes after the timeout.
 
+        In a session, the function sees the session's writes. If they are in a region that is down, or do not arrive
+        within half of the remaining time, it reads without them. Its reads are still checked. The transaction can then
+        commit in strong-only keyspaces, and fails with `SESSION_UNAVAILABLE` in others.
+
         The default level is strong. Regional keyspaces require `level="regional"`, which also applies to the reads.
         """
         runs = Runs(self._core, self._session, level, timeout, traceparent)

@@ -11,7 +11,7 @@ import functools
 import inspect
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
@@ -22,7 +22,7 @@ from ._session_state import SessionState
 from ._signatures import checked
 from ._tasks import jitter, wait_for_event
 from ._transact import ITEMS_MAX, Item, check_level, send
-from ._types import Data, Duration, Expiry, Field, Lookup, ReadLevel, TransactionLevel, to_bytes
+from ._types import Data, Duration, Expiry, Field, Lookup, ReadLevel, TransactionLevel, Wish, to_bytes
 from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
@@ -233,6 +233,9 @@ class Runs:
         # The node that rejected the previous run, and may have reserved the rows for this run.
         self._node: str | None = None
         self._has_expired = False
+        # Whether a read has fallen back from level session to eventual.
+        self._has_fallen_back = False
+        self._session_read_lock = asyncio.Lock()
         # The rows of the previous run. None marks a row that has changed to an unknown value.
         self._known: dict[_RowKey, Lookup | None] = {}
         self._current = AsyncTransaction(self)
@@ -264,7 +267,7 @@ class Runs:
             if self._level == "regional":
                 return await self._get(row, "regional")
             try:
-                return await self._get(row, "session" if self._session else "eventual")
+                return await (self._get_in_session(row) if self._session else self._get(row, "eventual"))
             except HansaError as error:
                 if error.reason != "ACCESS_DENIED":
                     raise
@@ -322,15 +325,27 @@ class Runs:
             await wait_for_event(self._core.runtime().shared.closed, pause)
             return False
 
-    async def _get(self, row: _RowKey, level: ReadLevel) -> Lookup:
+    async def _get_in_session(self, row: _RowKey) -> Lookup:
+        """Reads at level session if possible, or else at eventual.
+
+        A commit in a strong-only keyspace does not need the session's writes, so the reads must leave time for it.
+        """
+        # The lock is held during the read, so that only one of several concurrent reads waits.
+        async with self._session_read_lock:
+            if self._has_fallen_back:
+                return await self._get(row, "eventual")
+            return await self._get(row, None, [Wish("session", within=self._time_left() / 2), Wish("eventual")])
+
+    async def _get(self, row: _RowKey, level: ReadLevel | None, wishes: Sequence[Wish] = ()) -> Lookup:
         keyspace, key, sort, field = row
         body = pb.GetRequest(keyspace=keyspace, key=key, sort=sort, field=_wire.encode_field(field))
         timeout = self._time_left()
         try:
-            reply, _ = await self._core.read(
+            reply, receipt = await self._core.read(
                 pb.PipeRequest(get=body),
                 self._session,
                 level=level,
+                wishes=wishes,
                 timeout=timeout,
                 traceparent=self._traceparent,
                 node=self._node,
@@ -339,6 +354,7 @@ class Runs:
             if error.reason in _LEVEL_UNAVAILABLE:
                 error.message = _READ_FAILED[self._level]
             raise
+        self._has_fallen_back |= receipt.wish == 1
         return Lookup(found=reply.get.found, fence=None, **_wire.content(reply.get))
 
     def _time_left(self) -> float:
