@@ -83,20 +83,10 @@ struct Groups {
 }
 
 /// The number of a batch and the outcomes of its operations.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 struct AppliedBatch {
     number: u64,
     outcomes: Vec<operation::Outcome>,
-}
-
-/// The simulator hashes this output into its traces, so a different name would change them.
-impl std::fmt::Debug for AppliedBatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Group")
-            .field("number", &self.number)
-            .field("outcomes", &self.outcomes)
-            .finish()
-    }
 }
 
 /// The context in which batches are applied.
