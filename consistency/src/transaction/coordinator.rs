@@ -249,11 +249,6 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             // The groups ahead of a hot group rarely abort, and a needless probe delays them.
             let timeouts = self.missed_turns + u32::from(self.group.is_hot());
             if self.steps().wait_for_turns(turns, timeouts).await {
-                if self.group.is_hot() {
-                    // The previous node claims the rows again as soon as its clients return. A prepare now would reject that ballot.
-                    let steps = self.steps();
-                    steps.host.sleep(steps.trip_time / 6).await;
-                }
                 break;
             }
             self.missed_turns += 1;
