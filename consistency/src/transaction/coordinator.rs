@@ -48,9 +48,6 @@ const VALIDATIONS_UNCLAIMED: u32 = 2;
 /// Rounds of strong reads after which it locks its rows instead, because claims do not stop eventual writes.
 const VALIDATIONS_MAX: u32 = 8;
 
-/// Attempts after which no call joins. Each new member can bring another contended row, so a growing group might never commit.
-const OPEN_ATTEMPTS: u32 = 4;
-
 /// The time for which the rows that a group has waited for count as contended.
 const CONTENTION_LASTS: Duration = Duration::from_millis(500);
 
@@ -302,8 +299,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     /// Adds the calls that have joined the group.
     fn admit(&mut self) {
         // Only the same deciding record keeps an attempt from committing after an attempt that is in doubt.
-        let is_open = self.doubts == 0 && self.attempts < OPEN_ATTEMPTS;
-        let may_grow = std::mem::replace(&mut self.may_grow, true) && is_open;
+        let may_grow = std::mem::replace(&mut self.may_grow, true) && self.doubts == 0;
         for (ticket, mut member) in self.group.arrivals(may_grow) {
             let call = Arc::clone(member.call());
             let record = match self.record_of(&call) {
