@@ -259,10 +259,9 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         was_locked
     }
 
-    /// Whether several calls have waited for another node, so that further calls are likely to follow. On a slow link, one call is enough,
-    /// because a rejected attempt takes much of a deadline.
+    /// Whether several calls have waited for another node, so that further calls are likely to follow.
     fn takes_turns(&self) -> bool {
-        (self.members.len() > 1 || self.reader.steps.link.is_slow()) && !self.awaited.is_empty()
+        self.members.len() > 1 && !self.awaited.is_empty()
     }
 
     /// Tells the node's next group which rows other nodes are competing for.
