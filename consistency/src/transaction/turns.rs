@@ -64,10 +64,6 @@ impl<H: Host> Steps<'_, H> {
     pub(super) async fn wait_for_turns(&self, mut turns: Vec<Turn>, timeouts: u32) -> bool {
         let began = self.host.now();
         if !self.watch(&mut turns).await || turns.iter().all(Turn::has_come) {
-            // On a slow link, the turn often comes during the last round, and all waiting requests would pay for a pause.
-            if !self.link.is_slow() {
-                self.pause().await;
-            }
             return true;
         }
         let longest = turns.iter().map(|it| it.groups).max();
