@@ -1079,8 +1079,6 @@ rules! {
     SlowOwnerPreempted: Stories("contended");
     /// An acceptor starts to recover a transaction although it sees another node working on it.
     RecoveryIgnoresOtherNodes: Stories("contended");
-    /// All acceptors join a slow recovery at nearly the same time, so that the recoveries keep preempting each other.
-    SlowRecoveryJoined: Stories("contended");
     /// An acceptor keeps starting recoveries of unsettled rows at its full rate, although its earlier ones do not finish.
     RowRecoveryNotPaced: Stories("contended");
     /// The hub stamps a site's write when it arrives.

@@ -39,7 +39,7 @@
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
 //! | `contention.rs` | Keeping a turn for a function's next run |
-//! | `link.rs` | The timeouts that grow on a slow link |
+//! | `time_unit.rs` | The unit of all timeouts |
 //! | `priorities.rs` | Keeping a priority for a retry on a slow link |
 //! | `record.rs` | The name and the value of a record |
 //! | `steps.rs` | Sending steps, and combining their receipts |
@@ -50,12 +50,12 @@ mod completion;
 mod contention;
 mod coordinator;
 mod items;
-mod link;
 mod priorities;
 mod process;
 mod queue;
 mod record;
 mod steps;
+mod time_unit;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,11 +85,11 @@ pub use completion::{Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
 pub use coordinator::coordinate;
 pub use items::{Condition, Item, ItemChange, evaluate};
-pub use link::LinkDelay;
 pub(crate) use priorities::{KeptPriorities, KeptPriority};
 pub use process::{ManualMember, ManualQueue, Next, Process};
 pub use queue::{Group, Queue, Queued, Ticket};
 pub(crate) use record::is_record;
+pub use time_unit::TimeUnit;
 
 /// The node on which a coordinator or a recovery runs.
 pub trait Host: Sync {
@@ -199,8 +199,8 @@ pub struct Call {
     pub keyspaces: BTreeMap<KeyspaceId, KeyspaceFacts>,
     /// The quorums of those keyspaces, which [`Call::describe`] sets. They select the call's lane in the queue.
     pub quorums: Quorums,
-    /// The delay to the farthest of those quorums, which [`Call::measure_link`] sets.
-    pub link: LinkDelay,
+    /// The unit of time of the farthest of those quorums, which [`Call::measure_link`] sets.
+    pub link: TimeUnit,
     /// Whether the cluster allows `Capability::TransactionGroups`.
     pub allows_groups: bool,
     /// Whether the cluster allows `Capability::SessionsInOutage`. Local reads then wait for the token as a strong request does.
@@ -234,7 +234,7 @@ impl Call {
             function: None,
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
-            link: LinkDelay::default(),
+            link: TimeUnit::MIN,
             allows_groups: false,
             allows_session_reads: false,
             is_restricted: false,

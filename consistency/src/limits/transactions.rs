@@ -48,59 +48,30 @@ pub(crate) const INTENT_BYTES_MAX: usize = super::VALUE_BYTES_MAX;
 /// Claims on one row. The oldest are kept, because only they can be next.
 pub(crate) const CLAIMS_MAX: usize = 32;
 
-/// Milliseconds for which a claim lasts. A waiting request renews its claim sooner, and a crashed one delays others by this long.
-pub(crate) const CLAIM_MS: u64 = 2000;
+/// The shortest unit of time, in milliseconds (`transaction/time_unit.rs`). It leaves room for pauses and disks on a fast link.
+pub(crate) const UNIT_MS_MIN: u64 = 250;
 
-/// Round trips for which a transaction on a slow link waits before it renews its claims. This is about one turn of another node.
-pub(crate) const CLAIM_RENEWAL_TRIPS: u32 = 5;
+/// The longest unit, in milliseconds. The intents and claims of a crashed node block rows until they time out.
+pub(crate) const UNIT_MS_MAX: u64 = 1000;
 
-/// Round trips for which a claim lasts on a slow link. Besides that wait, they cover the claim's reply, an abort and the renewal.
-pub(crate) const CLAIM_TRIPS: u32 = 12;
+/// Units for which a claim lasts. A waiting request renews its claim after half of them.
+pub(crate) const CLAIM_UNITS: u32 = 8;
 
-/// Milliseconds for which an acceptor holds the intent of a small transaction before it starts recovery. A live coordinator removes its
-/// intents within about five round trips.
-pub(crate) const INTENT_TIMEOUT_MS: u64 = 2000;
+/// Units for which an acceptor holds the intent of a small transaction before it starts recovery. A live coordinator removes its intents
+/// within about five round trips.
+pub(crate) const INTENT_UNITS: u32 = 8;
 
-/// Round trips to a quorum for which an acceptor holds the intent of a small transaction, if they take longer than that timeout.
-pub(crate) const INTENT_TIMEOUT_TRIPS: u32 = 8;
+/// The same timeout for a group that takes turns with other nodes. Its finish should wait for the node's next turn.
+pub(crate) const HOT_INTENT_UNITS: u32 = 12;
 
-/// Milliseconds of a round trip to a quorum above which the link counts as slow, because those round trips exceed that timeout.
-pub(crate) const SLOW_TRIP_MS: u64 = INTENT_TIMEOUT_MS / INTENT_TIMEOUT_TRIPS as u64;
+/// Units before an intent's timeout at which its finish stops waiting for another operation on its row. The rest of the cleanup must fit
+/// into them.
+pub(crate) const FINISH_UNITS: u32 = 5;
 
-/// Milliseconds of a round trip beyond which the timeouts stop growing. The intents and claims of a crashed node block rows until they end.
-pub(crate) const SLOW_TRIP_MS_MAX: u64 = 1000;
-
-/// The timeout in milliseconds for a group that takes turns with other nodes. Its finish should wait for the node's next turn.
-pub(crate) const INTENT_TIMEOUT_MS_HOT: u64 = 2900;
-
-/// Milliseconds before an intent's timeout at which its finish stops waiting for another operation on its row. The rest of the cleanup
-/// must fit into them.
-pub(crate) const FINISH_MARGIN_MS: u64 = 1200;
-
-/// The upper limit of an intent's timeout, in milliseconds, for large transactions and slow links.
+/// The upper limit of an intent's stored timeout, in milliseconds.
 pub(crate) const INTENT_TIMEOUT_MS_MAX: u64 = 20_000;
 
-/// Milliseconds after which an acceptor starts another recovery of the same intent, at the earliest.
-pub(crate) const INTENT_REPEAT_MS: u64 = 4000;
-
-/// Milliseconds up to which that interval doubles with each recovery. It bounds the delay after a long outage has ended.
-pub(crate) const INTENT_REPEAT_MS_MAX: u64 = 8000;
-
-/// Milliseconds by which an acceptor can defer a recovery because another node seems to work on the attempt. That node may never finish.
-pub(crate) const INTENT_DEFERRAL_MS_MAX: u64 = 10_000;
-
-/// Milliseconds by which each voter of a shard starts a recovery later than the previous one. The first step of a recovery reaches the
-/// other regions within this time.
-pub(crate) const INTENT_STAGGER_MS: u64 = 250;
-
-/// The same interval for an attempt on which nodes work slowly. A message of an overloaded node can take this long.
-pub(crate) const INTENT_SLOW_STAGGER_MS: u64 = 1000;
-
-/// Milliseconds of ballots on an attempt's rows after which the work on it counts as slow. Slow work counts as ended after an equally
-/// long time without a ballot.
-pub(crate) const INTENT_SLOW_MS: u64 = 4000;
-
-/// Written bytes that add one millisecond to that timeout. This allows for a link of 4 Mbit/s.
+/// Written bytes that add one millisecond to an intent's timeout. This allows for a link of 4 Mbit/s.
 pub(crate) const INTENT_BYTES_PER_MS: u64 = 512;
 
 /// Milliseconds between two searches for intents that have timed out.

@@ -14,16 +14,16 @@ use std::time::Duration;
 use super::contention::{Claims, Offer};
 use super::record::is_record;
 use super::steps::Steps;
-use super::{Abandoned, Host, IntentAnswer, IntentStep, TransactionId};
+use super::{Abandoned, Host, IntentAnswer, IntentStep, TimeUnit, TransactionId};
 use crate::key::{KeyspaceId, Row};
 use crate::limits::DEADLINE_DEFAULT_MS;
-use crate::limits::transactions::INTENT_TIMEOUT_MS;
+use crate::limits::transactions::HOT_INTENT_UNITS;
 use crate::mutants::Mutant;
 use crate::session::Context;
 use crate::unstable::Refusal;
 
 /// A longer timeout means that the attempt is large, its node is overloaded, or an earlier recovery has not ended in time.
-const SLOW_TIMEOUT: Duration = Duration::from_millis(INTENT_TIMEOUT_MS * 3 / 2);
+const SLOW_TIMEOUT: Duration = TimeUnit::MIN.times(HOT_INTENT_UNITS);
 
 impl Abandoned {
     fn finish(&self, commit: bool) -> IntentStep {

@@ -5,11 +5,17 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use super::link::USUAL_CLAIM_RENEWAL;
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::steps::Steps;
 use super::{Call, Host, IntentStep, Priority, Target};
 use crate::key::Row;
-use crate::limits::transactions::{RESERVED_RUN_MS_MAX, SLOW_TRIP_MS_MAX};
+use crate::limits::transactions::{CLAIM_UNITS, RESERVED_RUN_MS_MAX, UNIT_MS_MAX};
+use crate::register::Expect;
+use crate::request::Level;
+use crate::unstable::{Command, Reason, Request};
+use crate::version::Stamp;
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 const RERUN_WITHIN: Duration = Duration::from_millis(250);
@@ -100,7 +106,7 @@ impl KeptClaims {
         let reread_time = match call.function {
             // A function takes its values from the error.
             Some(_) => Duration::ZERO,
-            None => round_trip.min(Duration::from_millis(SLOW_TRIP_MS_MAX)) * REREAD_TRIPS,
+            None => round_trip.min(Duration::from_millis(UNIT_MS_MAX)) * REREAD_TRIPS,
         };
         let run_time = call.function.map_or(Duration::ZERO, |it| it.time);
         let run_time = run_time.min(Duration::from_millis(RESERVED_RUN_MS_MAX));
@@ -193,12 +199,13 @@ impl<H: Host> Steps<'_, H> {
     pub(super) async fn await_rerun(&mut self, offer: Offer) -> bool {
         let until = self.host.now() + offer.within;
         // The claims are already a few round trips old. Even on a slow link, they have no extension if their call's deadline was near.
-        let mut renew_at = self.host.now() + USUAL_CLAIM_RENEWAL / 2;
+        let interval = TimeUnit::MIN.times(CLAIM_UNITS / 2);
+        let mut renew_at = self.host.now() + interval / 2;
         while renew_at < until && offer.is_open() {
             self.host
                 .sleep(renew_at.saturating_sub(self.host.now()))
                 .await;
-            renew_at = self.host.now() + USUAL_CLAIM_RENEWAL;
+            renew_at = self.host.now() + interval;
             let Claims { priority, rows } = &offer.claims;
             if offer.is_open() && self.each(rows, IntentStep::Claim(*priority)).await.is_err() {
                 return !offer.revoke();

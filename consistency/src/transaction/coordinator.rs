@@ -204,7 +204,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             let now = self.steps().host.now();
             let needs_claims = validations >= VALIDATIONS_UNCLAIMED
                 && self.attempts == 0
-                && claimed_at.is_none_or(|it| now > it + self.steps().link.claim_renewal());
+                && claimed_at.is_none_or(|it| now > it + self.steps().claim_renewal());
             if self.pause_for_turn().await {
                 continue;
             } else if needs_claims {
@@ -291,7 +291,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             wasted_turns,
         };
         self.group.keep_priority(kept, &self.awaited);
-        // The next group needs the claims too. Without one, they expire after at most `CLAIM_TRIPS` round trips.
+        // The next group needs the claims too. Without one, they expire after `CLAIM_UNITS`.
         self.cleanup.claims = None;
     }
 

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Host, IntentAnswer, IntentStep, LinkDelay, TransactionId};
+use super::{Host, IntentAnswer, IntentStep, TimeUnit, TransactionId};
 use crate::key::Row;
+use crate::limits::transactions::CLAIM_UNITS;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
 use crate::request::Level;
@@ -30,8 +31,8 @@ pub(super) struct Steps<'a, H> {
     pub(super) round_time: Duration,
     /// The duration of one round trip in the last round. A round takes several if its ballots meet others.
     pub(super) trip_time: Duration,
-    /// The delay that the node has measured for a group's calls. Unlike `trip_time`, it omits timeouts.
-    pub(super) link: LinkDelay,
+    /// The unit that the node has measured for a group's calls. Unlike `trip_time`, it omits timeouts.
+    pub(super) link: TimeUnit,
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,
@@ -51,7 +52,7 @@ impl<'a, H: Host> Steps<'a, H> {
             window: usize::MAX,
             round_time: Duration::ZERO,
             trip_time: Duration::ZERO,
-            link: LinkDelay::default(),
+            link: TimeUnit::MIN,
             summary,
             recovered: BTreeMap::new(),
         }
@@ -162,7 +163,12 @@ impl<'a, H: Host> Steps<'a, H> {
     pub(super) fn time_after(&self, rounds: u32) -> Duration {
         // A round that waited for a failed node says little about the next one.
         let round = self.round_time.min(Duration::from_millis(500));
-        self.host.now() + self.backoff() * 2 + (round * rounds).max(self.link.trips(rounds))
+        self.host.now() + self.backoff() * 2 + round.max(self.link.round_trip()) * rounds
+    }
+
+    /// The time after which a waiting transaction renews its claims.
+    pub(super) fn claim_renewal(&self) -> Duration {
+        self.link.times(CLAIM_UNITS / 2)
     }
 
     /// Waits for a random time, so that competing transactions do not collide again.

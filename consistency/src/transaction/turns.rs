@@ -73,7 +73,7 @@ impl<H: Host> Steps<'_, H> {
         };
         let (mut end, mut is_near) = (began + patience, false);
         // The next attempt must also renew the transaction's claims in time.
-        while self.host.now() < end.min(began + self.link.claim_renewal()) && self.has_time_for(2) {
+        while self.host.now() < end.min(began + self.claim_renewal()) && self.has_time_for(2) {
             let interval = (self.trip_time / 16).max(Duration::from_millis(1));
             self.host.sleep(interval).await;
             let before: Vec<_> = turns.iter().map(|it| it.latest).collect();

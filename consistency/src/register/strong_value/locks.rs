@@ -19,7 +19,9 @@ use super::{Place, StrongValue, put_each};
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::limits::indexes::OWNER_MARGIN_MS;
-use crate::limits::transactions::{CLAIM_MS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX};
+use crate::limits::transactions::{
+    CLAIM_UNITS, CLAIMS_MAX, INTENT_BYTES_MAX, INTENTS_MAX, UNIT_MS_MIN,
+};
 use crate::mutants::{Mutant, Rules};
 use crate::record::transaction::{TransactionId, TransactionTag};
 use crate::register::intent::{Intent, IntentAnswer, IntentStep, Prepare, Priority};
@@ -79,9 +81,9 @@ impl Locks {
         self.withdraw(priority);
         let claim = Claim {
             priority,
-            until: place
-                .hlc
-                .plus_ms(CLAIM_MS + u64::from(operation.claim_extension_ms)),
+            until: place.hlc.plus_ms(
+                u64::from(CLAIM_UNITS) * UNIT_MS_MIN + u64::from(operation.claim_extension_ms),
+            ),
             is_transaction: matches!(operation.action, Action::Intent(_)),
         };
         let at = self.claims.partition_point(|it| it.priority < priority);

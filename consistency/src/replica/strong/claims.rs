@@ -6,9 +6,10 @@ use std::slice::from_ref;
 use std::time::Duration;
 
 use crate::key::Row;
+use crate::limits::transactions::CLAIM_UNITS;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
-use crate::transaction::{IntentStep, KeptPriority, LinkDelay, Priority};
+use crate::transaction::{IntentStep, KeptPriority, Priority, TimeUnit};
 use crate::unstable::{Capability, Command, Reason};
 
 use crate::replica::pending::{JobId, JobStage};
@@ -34,7 +35,7 @@ impl Replica {
             since: clock,
             number: self.random.next(),
         });
-        if LinkDelay::new(round_trip).is_slow()
+        if TimeUnit::new(round_trip).is_slow()
             && is_plain_write(&job.request.command)
             && !self.rules.broken(Mutant::WriteLosesPlace)
             && let Some(row) = job.request.command.row()
@@ -77,7 +78,11 @@ impl Replica {
         }
         let link = self.link_delay(now, row.shard());
         if let Some(job) = self.jobs.get_mut(&id) {
-            let extension = link.claim_extension(job.request.deadline.saturating_sub(now));
+            // An abandoned claim blocks its row, so the extension ends at the request's deadline.
+            let unextended = now + TimeUnit::MIN.times(CLAIM_UNITS);
+            let extension = link
+                .extension(CLAIM_UNITS)
+                .min(job.request.deadline.saturating_sub(unextended));
             job.claim_extension_ms = extension.as_millis() as u16;
         }
     }

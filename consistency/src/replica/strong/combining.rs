@@ -34,6 +34,7 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, RowMap};
+use crate::limits::transactions::CLAIM_UNITS;
 use crate::limits::{
     COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, HEARTBEAT_IDLE_MS,
     OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNER_WAIT_MS,
@@ -548,7 +549,7 @@ impl Replica {
             let link = self.delay_of_claims(now, row.shard(), &executed.value);
             let owners = &mut self.strong.owners;
             owners.keep(row, ballot, now, self.batches.caps.owners);
-            owners.renew(row, from, now + link.longest_claim_extension());
+            owners.renew(row, from, now + link.extension(CLAIM_UNITS));
         } else {
             self.strong.owners.forget(row);
         }

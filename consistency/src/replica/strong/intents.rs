@@ -1,9 +1,8 @@
 //! Tracks the intents that an acceptor holds, and reports those that their transactions (`transaction.rs`) have abandoned.
 //!
-//! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs, and
-//! a ballot on one of the attempt's rows restarts the wait. A row does not count while other requests use it or wait for it.
-//! If the ballots continue for seconds, the nodes are overloaded, and a further recovery would slow down the others. The acceptors then
-//! wait longer for each other.
+//! Recoveries of the same attempt compete for its rows, so the acceptors try to run only one. They wait in the order of their node IDs. If
+//! an acceptor has seen a recent ballot on one of the attempt's rows when its wait ends, another node is working on the attempt. The
+//! acceptor then waits again, twice as long, as it does after a recovery of its own.
 //!
 //! An acceptor outside the quorum can miss the step that removes an intent. If its row shows that a later ballot was chosen, it first
 //! *refreshes* its slot with a strong read. It starts a recovery only if the slot still has the intent after that.
@@ -15,13 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
-use crate::limits::transactions::{
-    FINISH_MARGIN_MS, INTENT_DEFERRAL_MS_MAX, INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX,
-    INTENT_SEARCH_MS, INTENT_SLOW_MS, INTENT_SLOW_STAGGER_MS, INTENT_STAGGER_MS,
-};
-use crate::mutants::{Mutant, Rules};
+use crate::limits::transactions::{FINISH_UNITS, INTENT_SEARCH_MS, INTENT_UNITS};
+use crate::mutants::Mutant;
 use crate::register::StrongValue;
-use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, TransactionId};
+use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, TimeUnit, TransactionId};
 use crate::unstable::{Answer, Command, Effect};
 use crate::version::Ballot;
 
@@ -32,6 +28,12 @@ use crate::replica::{Replica, Timer};
 
 /// How long a refresh can delay a recovery.
 const REFRESH_WITHIN: Duration = Duration::from_secs(1);
+
+/// The time up to which an intent's timeout doubles. It bounds the delay after a long outage has ended.
+const DOUBLED_MAX: Duration = TimeUnit::MIN.times(32);
+
+/// How often in a row the first voter leaves an attempt to another node.
+const YIELDS_MAX: u32 = 2;
 
 /// The intents in this acceptor's slots.
 #[derive(Debug, Default)]
@@ -50,10 +52,12 @@ struct HeldIntent {
     id: TransactionId,
     record: Row,
     timeout: Duration,
-    /// The time that a slow link adds to the timeout.
-    extension: Duration,
-    /// When the intent was accepted, or last reported.
+    unit: TimeUnit,
+    /// When the current wait began.
     since: Duration,
+    is_first_wait: bool,
+    /// How many of the latest waits have ended without a recovery, because another node was working on the attempt.
+    yields: u32,
     /// The time of the row's latest ballot that counted as work on the attempt, or zero.
     active_at: Duration,
     /// Whether the row's ballots count as work on the attempt. They do not while other requests use the row or wait for it.
@@ -71,29 +75,21 @@ impl HeldIntent {
         }
     }
 
-    /// When the intent times out, if a node last worked on any row of its attempt at `active_at`.
-    fn due_at(&self, active_at: Duration) -> Duration {
-        let latest = self.since + Duration::from_millis(INTENT_DEFERRAL_MS_MAX);
-        active_at.clamp(self.since, latest) + self.timeout + self.extension
+    /// The length of the current wait, if `ahead` voters go first.
+    fn wait(&self, ahead: u32) -> Duration {
+        self.timeout + self.unit.extension(INTENT_UNITS) + self.unit.times(ahead)
     }
 
-    /// When this node starts a recovery, if `ahead` voters go first.
-    fn recovery_at(&self, active_at: Duration, ahead: u32, rules: Rules) -> Duration {
-        let ms = Duration::from_millis;
-        let due_at = self.due_at(active_at);
-        if active_at < self.since + ms(INTENT_SLOW_MS) || rules.broken(Mutant::SlowRecoveryJoined) {
-            return due_at + ms(INTENT_STAGGER_MS) * ahead;
-        }
-        // The work may never end, so the voters still join it, but one at a time.
-        let latest = due_at + ms(INTENT_DEFERRAL_MS_MAX) * ahead;
-        (active_at + ms(INTENT_SLOW_MS)).clamp(due_at, latest) + ms(INTENT_SLOW_STAGGER_MS) * ahead
+    /// Whether the attempt is left to a node that last worked on it at `active_at`. That node may never finish, so the voters still join
+    /// it, one at a time.
+    fn should_yield(&self, now: Duration, active_at: Duration, ahead: u32) -> bool {
+        active_at + self.wait(0) / 2 > now && self.yields < YIELDS_MAX + ahead
     }
 
-    /// Starts the longer wait for the next report.
-    fn back_off(&mut self, now: Duration) {
-        let [least, most] = [INTENT_REPEAT_MS, INTENT_REPEAT_MS_MAX].map(Duration::from_millis);
-        self.timeout = self.timeout.max((self.timeout * 2).clamp(least, most));
-        (self.since, self.refresh_ends) = (now, None);
+    fn wait_again(&mut self, now: Duration, has_yielded: bool) {
+        self.timeout = self.timeout.max(DOUBLED_MAX.min(self.timeout * 2));
+        self.yields = if has_yielded { self.yields + 1 } else { 0 };
+        (self.since, self.is_first_wait, self.refresh_ends) = (now, false, None);
     }
 }
 
@@ -161,11 +157,8 @@ impl HeldIntents {
     /// The latest time at which an intent's finish can start, if other requests wait for its row and its attempt has not been reported.
     pub(super) fn finish_by_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
         let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
-        let is_first_wait = held.timeout < Duration::from_millis(INTENT_REPEAT_MS);
-        // The rest of the cleanup takes three of the eight round trips for which the timeout was extended.
-        let margin = Duration::from_millis(FINISH_MARGIN_MS) + held.extension * 3 / 8;
-        let timeout_at = held.since + held.timeout + held.extension;
-        (held.is_contended && is_first_wait).then_some(timeout_at.saturating_sub(margin))
+        let finish_by = held.since + held.wait(0).saturating_sub(held.unit.times(FINISH_UNITS));
+        (held.is_contended && held.is_first_wait).then_some(finish_by)
     }
 
     /// The rows in a range that have intents.
@@ -215,8 +208,10 @@ impl Replica {
                 id: owner.tag.id,
                 record: owner.record.clone(),
                 timeout: Duration::from_millis(owner.timeout_ms.into()),
-                extension: self.intent_extension(now, row.shard()),
+                unit: self.unit_of_intents(now, row.shard()),
                 since: now,
+                is_first_wait: true,
+                yields: 0,
                 active_at: Duration::ZERO,
                 counts_ballots: false,
                 is_contended: false,
@@ -245,12 +240,11 @@ impl Replica {
         self.schedule_intent_search(now);
     }
 
-    /// The further time that a live coordinator needs to remove its intents if the shard's quorum is far away.
-    fn intent_extension(&self, now: Duration, shard: ShardId) -> Duration {
-        if self.rules.broken(Mutant::SlowLinkRecovered) {
-            return Duration::ZERO;
+    fn unit_of_intents(&self, now: Duration, shard: ShardId) -> TimeUnit {
+        match self.rules.broken(Mutant::SlowLinkRecovered) {
+            true => TimeUnit::MIN,
+            false => self.link_delay(now, shard),
         }
-        self.link_delay(now, shard).intent_extension()
     }
 
     fn schedule_intent_search(&mut self, now: Duration) {
@@ -286,14 +280,10 @@ impl Replica {
         }
         let mut outdated: Vec<Row> = Vec::new();
         for (row, intents) in &mut rows {
+            let ahead = || self.voters_ahead(now, row.shard());
             let is_due = |it: &HeldIntent| {
-                let Some(&active_at) = activity.get(&it.id) else {
-                    return false;
-                };
-                let ahead = || self.voters_ahead(now, row.shard());
-                let due_at = it.due_at(active_at);
-                now >= due_at.max(it.refresh_ends.unwrap_or_default())
-                    && now >= it.recovery_at(active_at, ahead(), self.rules)
+                now >= (it.since + it.wait(0)).max(it.refresh_ends.unwrap_or_default())
+                    && now >= it.since + it.wait(ahead())
             };
             let may_recover = || {
                 self.votes_in(now, row.shard())
@@ -301,6 +291,11 @@ impl Replica {
                     && self.quorum_reachable(now, row.shard())
             };
             for intent in intents.iter_mut().filter(|it| is_due(it) && may_recover()) {
+                let active_at = activity.get(&intent.id).copied().unwrap_or_default();
+                if intent.refresh_ends.is_none() && intent.should_yield(now, active_at, ahead()) {
+                    intent.wait_again(now, true);
+                    continue;
+                }
                 if attempts.len() + outdated.len() >= self.batches.recovered_rows
                     && !attempts.contains_key(&intent.id)
                     && outdated.last() != Some(row)
@@ -321,7 +316,7 @@ impl Replica {
                     timeout: intent.timeout,
                 });
                 attempt.rows.push(row.clone());
-                intent.back_off(now);
+                intent.wait_again(now, false);
             }
         }
         (self.strong.intents.rows, self.strong.intents.has_timer) = (rows, false);

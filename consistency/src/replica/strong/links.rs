@@ -1,4 +1,4 @@
-//! Measures the delay of the links on which transactions and their claims depend (`transaction/link.rs`).
+//! Measures the delay of the links on which transactions and their claims depend (`transaction/time_unit.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use crate::key::{NodeId, RegionId, ShardId};
 use crate::mutants::Mutant;
 use crate::quorum::majority_time;
 use crate::register::StrongValue;
-use crate::transaction::{Call, LinkDelay};
+use crate::transaction::{Call, TimeUnit};
 
 use crate::replica::{Replica, Status};
 
 impl Replica {
     /// The delay from this node to a shard's nearest quorum.
-    pub(super) fn link_delay(&self, now: Duration, shard: ShardId) -> LinkDelay {
-        LinkDelay::new(self.quorum_round_trip(now, shard))
+    pub(super) fn link_delay(&self, now: Duration, shard: ShardId) -> TimeUnit {
+        TimeUnit::new(self.quorum_round_trip(now, shard))
     }
 
     /// The longest delay that a request with a claim on this value can have. A claim does not name its node, so all voters count.
@@ -23,9 +23,9 @@ impl Replica {
         now: Duration,
         shard: ShardId,
         value: &StrongValue,
-    ) -> LinkDelay {
+    ) -> TimeUnit {
         if !value.has_claims() || self.rules.broken(Mutant::ClaimedRowLosesOwner) {
-            return LinkDelay::default();
+            return TimeUnit::MIN;
         }
         let voters = self.shards.get(&shard).map(|it| it.voters());
         let voters = voters.filter(|it| it.regions().len() > 1);
@@ -35,8 +35,8 @@ impl Replica {
             .flat_map(|it| it.nodes())
             .filter_map(trip);
         trips
-            .map(LinkDelay::new)
-            .fold(self.link_delay(now, shard), LinkDelay::max)
+            .map(TimeUnit::new)
+            .fold(self.link_delay(now, shard), TimeUnit::max)
     }
 }
 
@@ -45,13 +45,13 @@ impl Call {
     pub fn measure_link(&mut self, status: &Status) {
         if self.allows_groups && self.region.is_none() {
             let delays = self.quorums.iter().map(|it| delay_to_majority(it, status));
-            self.link = delays.max().unwrap_or_default();
+            self.link = delays.max().unwrap_or(TimeUnit::MIN);
         }
     }
 }
 
-/// The delay to the nearest majority of these regions. It is zero if no majority is reachable.
-fn delay_to_majority(regions: &BTreeSet<RegionId>, status: &Status) -> LinkDelay {
+/// The delay to the nearest majority of these regions. It is the shortest unit if no majority is reachable.
+fn delay_to_majority(regions: &BTreeSet<RegionId>, status: &Status) -> TimeUnit {
     let trip = |region: &RegionId| {
         let peers = status.peers.iter();
         let peers = peers.filter(|it| it.reachable && it.region == *region);
@@ -62,5 +62,5 @@ fn delay_to_majority(regions: &BTreeSet<RegionId>, status: &Status) -> LinkDelay
     };
     let mut trips: Vec<Duration> = regions.iter().filter_map(trip).collect();
     trips.sort_unstable();
-    LinkDelay::new(majority_time(&trips, regions.len()).unwrap_or_default())
+    TimeUnit::new(majority_time(&trips, regions.len()).unwrap_or_default())
 }

@@ -16,14 +16,16 @@ use crate::clock::Hlc;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::limits::indexes::INTENT_MS_PER_OWNER;
 use crate::limits::transactions::{
-    INTENT_BYTES_PER_MS, INTENT_MS_PER_MEMBER, INTENT_TIMEOUT_MS, INTENT_TIMEOUT_MS_HOT,
-    INTENT_TIMEOUT_MS_MAX,
+    HOT_INTENT_UNITS, INTENT_BYTES_PER_MS, INTENT_MS_PER_MEMBER, INTENT_TIMEOUT_MS_MAX,
+    INTENT_UNITS,
 };
 use crate::mutants::Mutant;
 use crate::request::Applied;
 use crate::transaction::completion::Unfinished;
 use crate::transaction::record::TransactionRecord;
-use crate::transaction::{Abandoned, Host, IntentAnswer, Member, Priority, TransactionId};
+use crate::transaction::{
+    Abandoned, Host, IntentAnswer, Member, Priority, TimeUnit, TransactionId,
+};
 use crate::unstable::Refusal;
 
 /// Attempts with an unknown outcome after which a call fails.
@@ -171,7 +173,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     .or_default() += 1;
             }
         }
-        let hot = Duration::from_millis(u64::from(self.takes_turns()) * INTENT_TIMEOUT_MS_HOT);
+        let hot = TimeUnit::MIN.times(u32::from(self.takes_turns()) * HOT_INTENT_UNITS);
         Attempt {
             id,
             priority: self.priority(started),
@@ -234,7 +236,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS
             + added_rows as u64 * INTENT_MS_PER_OWNER
             + (self.members.len() as u64 - 1) * INTENT_MS_PER_MEMBER;
-        let usual = Duration::from_millis(INTENT_TIMEOUT_MS + extra_ms);
+        let usual = TimeUnit::MIN.times(INTENT_UNITS) + Duration::from_millis(extra_ms);
         let steps = &self.reader.steps;
         let left = steps.deadline.saturating_sub(steps.host.now());
         let raised = (usual * 4u32.pow(self.doubts.min(DOUBTS_MAX))).min(left);

@@ -162,6 +162,5 @@ fn mutants_that_compete_with_a_slow_node_are_detected() {
     assert!(failed_writes(rules, Overload::new(0, 100)) > 0);
     let rules = Rules::without(Mutant::RecoveryIgnoresOtherNodes);
     assert!(concurrent_recoveries(rules, Overload::new(0, 50)) > 1);
-    let rules = Rules::without(Mutant::SlowRecoveryJoined);
     assert!(!recovers_during_slow_ballots(rules));
 }
