@@ -193,8 +193,10 @@ pub struct Call {
     pub deadline: Duration,
     /// The node's kept claims, if the client will probably run the transaction again after a failed condition.
     pub kept_claims: Option<KeptClaims>,
-    /// The run of an SDK's function that this call commits.
+    /// The run of an SDK's function that this call commits, which [`Call::set_function`] sets.
     pub function: Option<FunctionRun>,
+    /// For each target, the etag that the function has read, or an empty one.
+    pub read_etags: Vec<Bytes>,
     /// The keyspaces of the targets, which [`Call::describe`] sets.
     pub keyspaces: BTreeMap<KeyspaceId, KeyspaceFacts>,
     /// The quorums of those keyspaces, which [`Call::describe`] sets. They select the call's lane in the queue.
@@ -232,6 +234,7 @@ impl Call {
             deadline,
             kept_claims: None,
             function: None,
+            read_etags: Vec::new(),
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
             link: TimeUnit::MIN,

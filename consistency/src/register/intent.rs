@@ -20,7 +20,7 @@ use crate::value::State;
 pub struct Priority {
     /// When the request started.
     pub since: Hlc,
-    /// A random number that breaks ties.
+    /// A random number that breaks ties, and identifies the request's claims.
     pub number: u64,
 }
 

@@ -71,6 +71,7 @@ pub async fn coordinate<M: Member>(
         ended: Vec::new(),
         own_record: None,
         priority: inherited.or(kept.map(|it| it.priority)),
+        is_reserved_run: inherited.is_some(),
         turns: Vec::new(),
         awaited: BTreeSet::new(),
         was_behind: false,
@@ -117,6 +118,8 @@ struct Coordinator<'a, H, M> {
     /// The group's own deciding record and the start of its first attempt, once an attempt has needed that record.
     own_record: Option<(TransactionRecord, Hlc)>,
     priority: Option<Priority>,
+    /// Whether the only member is a function whose rows were reserved during its run.
+    is_reserved_run: bool,
     /// The rows that the last round found locked.
     turns: Vec<Turn>,
     /// All rows whose turn the group has waited for.
@@ -165,7 +168,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     /// Returns the plan that has taken effect, or `None` if all members have left.
     async fn run(&mut self) -> Result<Option<Plan>, Refusal> {
         let (mut validations, mut claimed_at) = (0, None);
-        let mut needs_turn = self.group.reservation.is_some();
+        let (mut is_undecided, mut needs_turn) = (self.group.reservation.is_some(), false);
         self.admit();
         let since = self.steps().host.now().saturating_sub(CONTENTION_LASTS);
         let hot = self.group.hot_rows(since);
@@ -180,16 +183,22 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             if self.members.is_empty() {
                 return Ok(None);
             }
+            if let Some(failed) = plan.failure().filter(|_| is_undecided) {
+                let steps = &mut self.reader.steps;
+                needs_turn = steps.may_reserve(&self.members[0].call, failed).await;
+                self.group.reservation.take_if(|_| !needs_turn);
+                is_undecided = false;
+            }
             if plan.needs_attempt() || validations == VALIDATIONS_MAX {
                 if self.attempt(&mut plan).await? {
                     return Ok(Some(plan));
                 }
-            } else if needs_turn && plan.has_failure() && self.steps().has_time_for(4) {
+            } else if needs_turn && plan.failure().is_some() && self.steps().has_time_for(4) {
                 // The function's next run needs values that no older request is going to change.
                 self.probe(plan.read_rows()).await;
                 needs_turn = self.pause_for_turn().await;
                 continue;
-            } else if self.validate(&mut plan).await {
+            } else if self.is_outrun(&plan) || self.validate(&mut plan).await {
                 return Ok(Some(plan));
             } else {
                 validations += 1;
@@ -214,6 +223,14 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
                 self.steps().pause().await;
             }
         }
+    }
+
+    /// Whether the only member is a slow function without a reservation, which has certainly failed.
+    fn is_outrun(&self, plan: &Plan) -> bool {
+        let ([member], [evaluation]) = (&self.members[..], &plan.evaluations[..]) else {
+            return false;
+        };
+        self.group.reservation.is_none() && member.call.is_outrun(&evaluation.values)
     }
 
     fn steps(&mut self) -> &mut Steps<'a, H> {

@@ -74,7 +74,7 @@ impl Locks {
     }
 
     fn withdraw(&mut self, priority: Priority) {
-        self.claims.retain(|it| it.priority != priority);
+        self.claims.retain(|it| it.priority.number != priority.number);
     }
 
     fn claim(&mut self, priority: Priority, operation: &Operation, place: Place) {

@@ -131,9 +131,12 @@ impl Plan {
             .any(|it| it.has_writes() || it.must_record)
     }
 
-    pub(super) fn has_failure(&self) -> bool {
-        let mut verdicts = self.evaluations.iter().map(|it| &it.verdict);
-        verdicts.any(|it| matches!(it, Verdict::Fail(_)))
+    /// The failed targets of the first member whose conditions fail.
+    pub(super) fn failure(&self) -> Option<&[(usize, Reason)]> {
+        self.evaluations.iter().find_map(|it| match &it.verdict {
+            Verdict::Commit(_) => None,
+            Verdict::Fail(failed) => Some(&failed[..]),
+        })
     }
 
     /// The rows on whose stored values the plan depends.

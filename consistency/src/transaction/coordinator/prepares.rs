@@ -7,6 +7,7 @@ use super::attempt::{Answered, Attempt, Part};
 use super::errors::not_applied;
 use super::plan::{Plan, PlannedRow, PlannedWrite};
 use crate::key::{RegionId, Row};
+use crate::limits::DEADLINE_MAX_MS;
 use crate::mutants::Mutant;
 use crate::record::RequestId;
 use crate::session::Context;
@@ -113,6 +114,14 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 prepare.expect = planned.read.as_ref().map(|it| it.etag.clone());
                 #[cfg(feature = "mutants")]
                 prepare.expect.take_if(|_| self.skips_check(plan, at));
+                let is_slow = |user: &usize| self.members[*user].call.slow_run().is_some();
+                if planned.writes.is_empty()
+                    && planned.users.iter().all(is_slow)
+                    && !self.is_reserved_run
+                {
+                    // If this check has to wait, the requests ahead will make it fail. Later writers must not wait for it too.
+                    prepare.priority.since = prepare.priority.since.plus_ms(DEADLINE_MAX_MS);
+                }
                 prepare.write = planned.writes.last().map(|it| it.write.value.clone());
                 match &planned.writes[..] {
                     [only] if !attempt.has_own_record() && !only.write.keeps_ttl => {

@@ -35,10 +35,12 @@ struct Checkout {
     products: Vec<usize>,
 }
 
-/// A buyer of the first product that acts like an SDK's function.
+/// A client that reads the first product, and acts like an SDK's function.
 struct Function {
     node: NodeId,
     started: Duration,
+    /// Whether the function only writes a quote, instead of buying the product.
+    is_quote: bool,
     /// The version that the current run has read.
     etag: Bytes,
     run: FunctionRun,
@@ -135,15 +137,17 @@ impl Sale {
             let row = words::row(&format!("{keyspace}/order{}-{line}", self.calls), None).unwrap();
             items.push(item(row, None, ItemChange::Put(value.clone())));
         }
-        let call = Call {
+        let mut call = Call {
             request_id: Some(RequestId {
                 session: self.calls,
                 seq: 1,
                 issued: Hlc::from_ms(self.cluster.now_at(node).wall_ms),
             }),
-            function,
             ..Call::new(items.iter().map(Item::target).collect(), deadline)
         };
+        if let Some(run) = function {
+            call.set_function(run, &items);
+        }
         self.cluster.transact(node, call, items)
     }
 
@@ -279,21 +283,23 @@ impl Sale {
 
     /// Lets a function take its next step. Returns the time that it took, or its error, once it has ended.
     fn poll_function(&mut self, function: &mut Function) -> Option<Result<Duration, Reason>> {
-        let (now, deadline) = (self.cluster.now, function.started + DEADLINE);
+        let timeout = DEADLINE * if function.is_quote { 5 } else { 1 };
+        let (now, deadline) = (self.cluster.now, function.started + timeout);
         let Some(id) = function.commit else {
             if now >= deadline {
                 return Some(Err(Reason::DeadlineExceeded));
             } else if now >= function.run_ends {
                 let unchanged = Condition::Etag(function.etag.clone());
-                let take = vec![item(product(0), Some(unchanged), ItemChange::Add(-1))];
+                let mut read = item(product(0), Some(unchanged), ItemChange::Add(-1));
+                read.change.take_if(|_| function.is_quote);
                 function.commit =
-                    Some(self.transact(function.node, take, Some(function.run), deadline));
+                    Some(self.transact(function.node, vec![read], Some(function.run), deadline));
             }
             return None;
         };
         assert!(now < deadline + DEADLINE, "a function has no reply");
         let Err(failed) = self.take_reply(id)? else {
-            self.stock[0] -= 1;
+            self.stock[0] -= i64::from(!function.is_quote);
             return Some(Ok(now - function.started));
         };
         if failed.refusal.reason != Reason::ConditionFailed {
@@ -311,6 +317,7 @@ impl Sale {
         Function {
             node,
             started: self.cluster.now,
+            is_quote: false,
             etag: self.read(node, 0, Level::Eventual).1,
             run: FunctionRun {
                 id: self.calls,
@@ -349,6 +356,27 @@ impl Sale {
             });
         }
         results
+    }
+
+    /// Keeps this many quotes running for 30 seconds. Returns the number of quotes and of checkouts that have committed.
+    fn run_quotes(&mut self, count: u16, time: Duration) -> (usize, usize) {
+        let start = |sale: &mut Sale, node| Function {
+            is_quote: true,
+            ..sale.start_function(node, time)
+        };
+        let mut running: Vec<_> = (0..count).map(|it| start(self, NodeId(it % 3))).collect();
+        let (end, before) = (self.cluster.now + 6 * DEADLINE, self.purchases.len());
+        let mut quotes = 0;
+        while self.cluster.now < end {
+            self.step();
+            for function in &mut running {
+                if let Some(result) = self.poll_function(function) {
+                    quotes += usize::from(result.is_ok());
+                    *function = start(self, function.node);
+                }
+            }
+        }
+        (quotes, self.purchases.len() - before)
     }
 }
 
@@ -415,6 +443,23 @@ fn functions_in_every_region_do_not_make_other_buyers_fail() {
         sale.close();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
         assert!(sale.failures.is_empty(), "{:?}", sale.failures);
+    }
+}
+
+#[test]
+fn functions_that_only_read_a_product_leave_its_buyers_a_third_of_their_rate() {
+    let alone = Sale::new(6, 1, PLENTY).run_quotes(0, Duration::ZERO).1;
+    for (count, ms) in [(1, 1000), (6, 1000), (15, 1000), (6, 400)] {
+        let mut sale = Sale::new(6, 1, PLENTY);
+        let (quotes, checkouts) = sale.run_quotes(count, Duration::from_millis(ms));
+        sale.close();
+        let figures = format!(
+            "{count} functions of {ms} ms: {quotes} quotes, {checkouts} of {alone} checkouts, {} failures",
+            sale.failures.len()
+        );
+        println!("{figures}");
+        assert!(quotes >= 3 && checkouts * 3 >= alone, "{figures}");
+        assert!(sale.failures.is_empty(), "{figures}");
     }
 }
 

@@ -64,15 +64,17 @@ impl Service {
         let plain = items
             .iter()
             .filter(|it| names.keys_of(it.row.shard().keyspace).is_none());
-        let call = Call {
+        let mut call = Call {
             digests: Item::sum_of_digests(plain),
             kept_claims: is_optimistic.then(|| self.transactions.kept_claims.clone()),
-            function,
             context: options.context,
             request_id: options.request_id,
             may_be_retry: options.retry_of.is_some(),
             ..Call::new(items.iter().map(Item::target).collect(), options.deadline)
         };
+        if let Some(run) = function {
+            call.set_function(run, &items);
+        }
         let evaluated = Arc::clone(&items);
         let committed = self.run_transaction(call, bytes, move |values| {
             let verdict = evaluate(&evaluated, values);

@@ -232,11 +232,12 @@ impl Transactions {
                 call.digests = [number as u64 + 1; 2];
                 call.needs_etags = number.is_multiple_of(2);
                 if self.settings.has_function && request.client == 1 {
-                    call.function = Some(FunctionRun {
+                    let run = FunctionRun {
                         id: 1,
                         earlier_runs: (number % 3) as u32,
                         time: Duration::from_micros(self.random.below(self.settings.think_us)),
-                    });
+                    };
+                    call.set_function(run, &items);
                 }
                 if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
                     call.unique = unique.indexes_of(action).to_vec();
