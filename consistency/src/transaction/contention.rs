@@ -35,10 +35,10 @@ const RUNS_UNRESERVED: u32 = 2;
 const RUNS_RESERVED: u32 = 3;
 
 /// The runs for which a row's lease lasts, each with its turn. The function that holds it stops the writers for one of them.
-const RUNS_LEASED: u32 = 2;
+const RUNS_LEASED: u32 = 3;
 
-/// The round trips to the nearest quorum that a function's turn takes from the writers in all regions, besides its run.
-const TURN_TRIPS: u32 = 20;
+/// The round trips of a function's turn: its claim, its commit, and the next writer's start.
+const TURN_TRIPS: u32 = 12;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
