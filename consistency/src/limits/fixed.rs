@@ -28,6 +28,7 @@
 //! | `TABLE_KEY_BYTES` | It scales adjustable caps. A table takes the same path whether its rows or its bytes have filled it. |
 //! | `ROW_OVERHEAD` | It scales the size of an index of expiry times, which the caller chooses. |
 //! | `LATER_DOUBTS_MAX` | Beyond it, a session is told of a loss only afterward, as after a restart. |
+//! | `DOUBLED_MAX`, `YIELDS_MAX` | They only schedule the recovery of a transaction. `tests/integration/contended/overload.rs` runs slow recoveries. |
 //! | `REQUEST_ID_CACHE_BYTES` | With a small cache, a step would evict the tables on which its prediction relies. |
 //! | `TASK_RANGES_MAX`, `RANGE_BYTES_MAX`, `RANGE_RECORDS_FIRST` | They limit only predictions, on which no result depends. |
 //! | `REPAIR_ROWS_NAMED`, `NAMED_ITEMS_MAX` | They limit only the examples in a report or an error message. |

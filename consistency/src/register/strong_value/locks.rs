@@ -74,7 +74,8 @@ impl Locks {
     }
 
     fn withdraw(&mut self, priority: Priority) {
-        self.claims.retain(|it| it.priority.number != priority.number);
+        self.claims
+            .retain(|it| it.priority.number != priority.number);
     }
 
     fn claim(&mut self, priority: Priority, operation: &Operation, place: Place) {

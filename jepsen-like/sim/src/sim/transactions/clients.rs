@@ -237,7 +237,7 @@ impl Transactions {
                         earlier_runs: (number % 3) as u32,
                         time: Duration::from_micros(self.random.below(self.settings.think_us)),
                     };
-                    call.set_function(run, &items);
+                    call.set_function(run, items);
                 }
                 if let (Some(unique), Some(action)) = (&self.unique, request.operation.action) {
                     call.unique = unique.indexes_of(action).to_vec();
