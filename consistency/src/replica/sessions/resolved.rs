@@ -285,7 +285,7 @@ impl Replica {
         };
         let is_active = |(region, time): &(&RegionId, &Hlc)| {
             let mut nodes = self.topology.regions.get(region).into_iter().flatten();
-            self.clock.last().ms() <= time.ms() + REGION_AWAY_MS || nodes.all(votes)
+            self.clock.moment(now).ms() <= time.ms() + REGION_AWAY_MS || nodes.all(votes)
         };
         let mut resolved = Resolved {
             keyspace,
