@@ -867,8 +867,6 @@ rules! {
     NarrowRowsPreparedLate: Script("rows_with_a_narrower_quorum_are_prepared_first");
     /// All rows are prepared at once, so recovery needs the quorum of every keyspace.
     RecoveryNeedsNarrowRows: Script("a_dead_region_does_not_lock_shared_rows");
-    /// The rows of a slow function are not reserved for its next run.
-    FunctionNotReserved: Script("a_slow_function_keeps_its_turn");
     /// Finishing a committed intent relies on the published entry, and does not merge the value.
     FinishDoesNotMerge: Script("finishing_an_intent_restores_a_lost_published_value");
     /// A read-only transaction returns its strong reads without comparing them with its local reads.

@@ -39,6 +39,7 @@
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
 //! | `contention.rs` | Keeping a turn for a function's next run |
+//! | `slow_functions.rs` | Limiting the time that slow functions take from writers |
 //! | `time_unit.rs` | The unit of all timeouts |
 //! | `priorities.rs` | Keeping a priority for a retry on a slow link |
 //! | `record.rs` | The name and the value of a record |
@@ -54,6 +55,7 @@ mod priorities;
 mod process;
 mod queue;
 mod record;
+mod slow_functions;
 mod steps;
 mod time_unit;
 mod turns;
@@ -202,7 +204,7 @@ pub struct Call {
     /// The quorums of those keyspaces, which [`Call::describe`] sets. They select the call's lane in the queue.
     pub quorums: Quorums,
     /// The unit of time of the farthest of those quorums, which [`Call::measure_link`] sets.
-    pub link: TimeUnit,
+    pub unit: TimeUnit,
     /// Whether the cluster allows `Capability::TransactionGroups`.
     pub allows_groups: bool,
     /// Whether the cluster allows `Capability::SessionsInOutage`. Local reads then wait for the token as a strong request does.
@@ -237,7 +239,7 @@ impl Call {
             read_etags: Vec::new(),
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
-            link: TimeUnit::MIN,
+            unit: TimeUnit::MIN,
             allows_groups: false,
             allows_session_reads: false,
             is_restricted: false,

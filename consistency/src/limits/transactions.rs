@@ -29,9 +29,6 @@ pub(crate) const HOT_BYTES_MAX: usize = 4 << 20;
 /// Bytes that are counted for a hot row besides its key.
 pub(crate) const HOT_ROW_BYTES: usize = 192;
 
-/// Milliseconds that each further transaction of an attempt adds to the timeout of its intents.
-pub(crate) const INTENT_MS_PER_MEMBER: u64 = 5;
-
 /// Milliseconds that a function's run can take, and still get its rows reserved for the next run. Other writers of these rows wait
 /// meanwhile, and their default deadline is five seconds.
 pub(crate) const RESERVED_RUN_MS_MAX: u64 = 2000;

@@ -5,19 +5,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
-
 use super::steps::Steps;
-use super::{
-    Call, Condition, FunctionRun, Host, IntentStep, Item, Observed, Priority, Target, TimeUnit,
-};
+use super::{Call, Host, IntentStep, Priority, Target, TimeUnit};
 use crate::key::Row;
-use crate::limits::transactions::{CLAIM_UNITS, RESERVED_RUN_MS_MAX, UNIT_MS_MAX};
-use crate::register::Expect;
-use crate::request::Level;
-use crate::unstable::{Command, Reason, Request};
-use crate::version::Stamp;
+use crate::limits::transactions::{CLAIM_UNITS, RESERVED_RUN_MS_MAX};
 
 /// How long claims are kept for a rerun. This covers the longest pause of the SDKs between two runs of a function.
 const RERUN_WITHIN: Duration = Duration::from_millis(250);
@@ -25,20 +16,11 @@ const RERUN_WITHIN: Duration = Duration::from_millis(250);
 /// The further round trips for which claims are kept without a function, because such a client may first read its rows at level `strong`.
 const REREAD_TRIPS: u32 = 2;
 
-/// A run that takes this long would miss [`RERUN_WITHIN`], so its function reserves its rows at its first failure.
-const SLOW_RUN: Duration = Duration::from_millis(100);
-
 /// The failed runs after which a fast function reserves its rows too.
 const RUNS_UNRESERVED: u32 = 2;
 
 /// The runs for which one reservation lasts. A function that keeps failing must not keep its rows from other writers.
 const RUNS_RESERVED: u32 = 3;
-
-/// The runs for which a row's lease lasts, each with its turn. The function that holds it stops the writers for one of them.
-const RUNS_LEASED: u32 = 3;
-
-/// The round trips of a function's turn: its claim, its commit, and the next writer's start.
-const TURN_TRIPS: u32 = 12;
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -100,32 +82,6 @@ impl Drop for Reservation {
     }
 }
 
-impl Call {
-    /// Marks the call as a run of a function that has read these items.
-    pub fn set_function(&mut self, run: FunctionRun, items: &[Item]) {
-        let etag = |item: &Item| match &item.condition {
-            Some(Condition::Etag(etag)) => etag.clone(),
-            _ => Bytes::new(),
-        };
-        (self.function, self.read_etags) = (Some(run), items.iter().map(etag).collect());
-    }
-
-    pub(super) fn slow_run(&self) -> Option<FunctionRun> {
-        self.function.filter(|it| it.time >= SLOW_RUN)
-    }
-
-    /// Whether these values show that a strong write has replaced a row during a slow function's run. Such a failure needs no
-    /// confirmation, which would take a turn from the row's writers. The next commit validates the values in its error.
-    pub(super) fn is_outrun(&self, values: &[Observed]) -> bool {
-        let version = |etag: &Bytes| Stamp::version_and_time(etag);
-        let is_replaced = |(read, current): (&Bytes, &Observed)| {
-            let versions = version(read).zip(version(&current.etag));
-            versions.is_some_and(|(read, current)| current.0 > read.0 && current.1 > read.1)
-        };
-        self.slow_run().is_some() && self.read_etags.iter().zip(values).any(is_replaced)
-    }
-}
-
 impl KeptClaims {
     /// Keeps claims for the next run of a call whose condition on `row` has failed, unless other claims are already kept for it.
     /// `round_trip` is the time of one read at level `strong`.
@@ -140,7 +96,7 @@ impl KeptClaims {
         let reread_time = match call.function {
             // A function takes its values from the error.
             Some(_) => Duration::ZERO,
-            None => round_trip.min(Duration::from_millis(UNIT_MS_MAX)) * REREAD_TRIPS,
+            None => TimeUnit::new(round_trip).round_trip() * REREAD_TRIPS,
         };
         let run_time = call.function.map_or(Duration::ZERO, |it| it.time);
         let run_time = run_time.min(Duration::from_millis(RESERVED_RUN_MS_MAX));
@@ -230,29 +186,6 @@ impl Drop for Offer {
 }
 
 impl<H: Host> Steps<'_, H> {
-    /// Whether a function with a reservation may use it, after its conditions on these targets have failed.
-    ///
-    /// A slow function that only reads a row would take the row's time from the writers, and so would the next one. It therefore needs
-    /// the row's *lease*, an internal row that outlasts the reservation and that all nodes share.
-    pub(super) async fn may_reserve(&mut self, call: &Call, failed: &[(usize, Reason)]) -> bool {
-        let Some(run) = call.slow_run() else {
-            return true;
-        };
-        let take_lease = |row: &Row| {
-            let name = [&b"\0lease"[..], &xxh3_64(row.as_bytes()).to_be_bytes()].concat();
-            let lease = Row::internal(row.shard(), &name);
-            let take = Command::CompareAndSet(lease, Expect::Absent, Some(Bytes::new()));
-            Request {
-                ttl: Some((run.time + self.link.round_trip() * TURN_TRIPS) * RUNS_LEASED),
-                ..Request::new(take, Level::Strong, self.deadline)
-            }
-        };
-        let targets = failed.iter().filter_map(|it| call.targets.get(it.0));
-        let only_read = targets.filter(|it| !it.writes);
-        let requests = only_read.map(|it| take_lease(&it.row)).collect();
-        self.send(requests).await.iter().all(Result::is_ok)
-    }
-
     /// Keeps the offered claims for as long as a rerun may take, and returns whether one has inherited them.
     pub(super) async fn await_rerun(&mut self, offer: Offer) -> bool {
         let until = self.host.now() + offer.within;
@@ -278,7 +211,7 @@ impl<H: Host> Steps<'_, H> {
 mod tests {
     use super::*;
     use crate::key::KeyspaceId;
-    use crate::transaction::ItemChange;
+    use crate::transaction::{Condition, FunctionRun, Item, ItemChange};
 
     /// The third run of a function that updates one row.
     fn run(id: u64, ms: u64) -> Call {

@@ -29,6 +29,7 @@ use super::contention::Claims;
 use super::priorities::KeptPriority;
 use super::queue::{Group, Ticket};
 use super::record::TransactionRecord;
+use super::slow_functions::ROUNDS_TO_TURN;
 use super::steps::Steps;
 use super::turns::Turn;
 use super::{
@@ -78,7 +79,7 @@ pub async fn coordinate<M: Member>(
         is_cancelled: false,
         missed_turns: 0,
         attempts: 0,
-        doubts: 0,
+        has_doubts: false,
         may_grow: true,
         contended: BTreeSet::new(),
         cleanup: Cleanup {
@@ -131,8 +132,8 @@ struct Coordinator<'a, H, M> {
     /// The number of waits that ended before the predicted turn.
     missed_turns: u32,
     attempts: u32,
-    /// The number of attempts that may have committed.
-    doubts: u32,
+    /// Whether an attempt may have committed.
+    has_doubts: bool,
     /// Whether calls may join before the next attempt.
     may_grow: bool,
     /// The rows that stopped the last round.
@@ -193,7 +194,10 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
                 if self.attempt(&mut plan).await? {
                     return Ok(Some(plan));
                 }
-            } else if needs_turn && plan.failure().is_some() && self.steps().has_time_for(4) {
+            } else if needs_turn
+                && plan.failure().is_some()
+                && self.steps().has_time_for(ROUNDS_TO_TURN)
+            {
                 // The function's next run needs values that no older request is going to change.
                 self.probe(plan.read_rows()).await;
                 needs_turn = self.pause_for_turn().await;
@@ -298,7 +302,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     fn pass_on_priority(&mut self, inherited: Option<KeptPriority>) {
         let steps = &self.reader.steps;
         let is_kept =
-            steps.link.is_slow() && !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
+            steps.unit.is_slow() && !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
         let Some(priority) = self.priority.filter(|_| is_kept) else {
             return;
         };
@@ -315,7 +319,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     /// Adds the calls that have joined the group.
     fn admit(&mut self) {
         // Only the same deciding record keeps an attempt from committing after an attempt that is in doubt.
-        let may_grow = std::mem::replace(&mut self.may_grow, true) && self.doubts == 0;
+        let may_grow = std::mem::replace(&mut self.may_grow, true) && !self.has_doubts;
         for (ticket, mut member) in self.group.arrivals(may_grow) {
             let call = Arc::clone(member.call());
             let record = match self.record_of(&call) {
@@ -335,7 +339,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
                 self.cleanup.claims = kept.inherit(&call.targets);
                 self.priority = self.cleanup.claims.as_ref().map(|it| it.priority);
             }
-            self.reader.steps.link = call.link;
+            self.reader.steps.unit = call.unit;
             self.members.push(Participant {
                 member,
                 ticket,

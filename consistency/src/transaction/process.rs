@@ -68,7 +68,7 @@ impl ManualQueue {
     /// Creates an empty queue.
     pub fn new(rules: Rules) -> ManualQueue {
         ManualQueue {
-            queue: Queue::new(rules),
+            queue: Queue::default(),
             reports: Reports::default(),
             cancelled: Cancelled::default(),
             rules,

@@ -23,7 +23,6 @@ use crate::key::Row;
 use crate::limits::transactions::{
     GROUP_MEMBERS_MAX, GROUP_ROWS_MAX, HOT_BYTES_MAX, HOT_ROW_BYTES,
 };
-use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
 
 /// The number of lanes at which a queue forgets the idle ones.
@@ -36,7 +35,6 @@ const HOT_ROWS_MAX: usize = 1024;
 pub struct Queue<M>(Arc<Mutex<Lanes<M>>>);
 
 struct Lanes<M> {
-    rules: Rules,
     tickets: u64,
     by_quorums: BTreeMap<Quorums, Lane<M>>,
     /// The memory of the hot rows of all lanes and groups.
@@ -152,17 +150,17 @@ impl Call {
     }
 }
 
-impl<M> Queue<M> {
-    /// Creates an empty queue.
-    pub fn new(rules: Rules) -> Queue<M> {
+impl<M> Default for Queue<M> {
+    fn default() -> Queue<M> {
         Queue(Arc::new(Mutex::new(Lanes {
-            rules,
             tickets: 0,
             by_quorums: BTreeMap::new(),
             hot_bytes: Arc::default(),
         })))
     }
+}
 
+impl<M> Queue<M> {
     /// Removes a call that is still waiting, and returns it with the position of a target that it waited for. The caller must then call
     /// [`Queue::start`].
     pub fn cancel(&self, ticket: Ticket) -> Option<(M, usize)> {
@@ -185,9 +183,7 @@ impl<M: Member> Queue<M> {
         lanes.limit_hot_rows();
         lanes.tickets += 1;
         let (ticket, call) = (Ticket(lanes.tickets), Arc::clone(member.call()));
-        let kept = call.kept_claims.as_ref();
-        let kept = kept.filter(|_| !lanes.rules.broken(Mutant::FunctionNotReserved));
-        let reserved = kept.and_then(|it| it.reserve(&call));
+        let reserved = call.kept_claims.as_ref().and_then(|it| it.reserve(&call));
         let lane = lanes.of(&call);
         let Some((reservation, inherited)) = reserved else {
             return lane.push(ticket, Waiting { member, call });
@@ -504,7 +500,7 @@ mod tests {
 
     /// Passes on `count` pairs of hot rows in one lane, and returns the number of rows that the lane then remembers.
     fn remembered(count: usize, key_bytes: usize) -> usize {
-        let queue = Queue::<()>::new(Rules::default());
+        let queue = Queue::<()>::default();
         let lanes = &mut *lock(&queue.0);
         let lane = Lane::new(Arc::clone(&lanes.hot_bytes));
         let state = Arc::clone(&lane.0);

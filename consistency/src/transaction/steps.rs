@@ -32,7 +32,7 @@ pub(super) struct Steps<'a, H> {
     /// The duration of one round trip in the last round. A round takes several if its ballots meet others.
     pub(super) trip_time: Duration,
     /// The unit that the node has measured for a group's calls. Unlike `trip_time`, it omits timeouts.
-    pub(super) link: TimeUnit,
+    pub(super) unit: TimeUnit,
     /// All replies so far, combined into one. Later requests never carry its context, which can name writes of a lost region that they
     /// would wait for.
     pub(super) summary: Reply,
@@ -52,7 +52,7 @@ impl<'a, H: Host> Steps<'a, H> {
             window: usize::MAX,
             round_time: Duration::ZERO,
             trip_time: Duration::ZERO,
-            link: TimeUnit::MIN,
+            unit: TimeUnit::MIN,
             summary,
             recovered: BTreeMap::new(),
         }
@@ -163,12 +163,12 @@ impl<'a, H: Host> Steps<'a, H> {
     pub(super) fn time_after(&self, rounds: u32) -> Duration {
         // A round that waited for a failed node says little about the next one.
         let round = self.round_time.min(Duration::from_millis(500));
-        self.host.now() + self.backoff() * 2 + round.max(self.link.round_trip()) * rounds
+        self.host.now() + self.backoff() * 2 + round.max(self.unit.round_trip()) * rounds
     }
 
     /// The time after which a waiting transaction renews its claims.
     pub(super) fn claim_renewal(&self) -> Duration {
-        self.link.times(CLAIM_UNITS / 2)
+        self.unit.times(CLAIM_UNITS / 2)
     }
 
     /// Waits for a random time, so that competing transactions do not collide again.

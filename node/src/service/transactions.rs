@@ -32,7 +32,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hansa_consistency::key::{ClusterId, KeyspaceId};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::unstable::transaction::{
     self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
     Verdict,
@@ -75,7 +74,7 @@ impl Default for TransactionState {
     fn default() -> TransactionState {
         TransactionState {
             admission: Admission::default(),
-            queue: Queue::new(Rules::default()),
+            queue: Queue::default(),
             kept_claims: KeptClaims::default(),
             cleanup_time: Mutex::default(),
             capacity: Capacity::default(),

@@ -76,11 +76,11 @@ impl Replica {
         {
             return;
         }
-        let link = self.link_delay(now, row.shard());
+        let unit = self.time_unit(now, row.shard());
         if let Some(job) = self.jobs.get_mut(&id) {
             // An abandoned claim blocks its row, so the extension ends at the request's deadline.
             let unextended = now + TimeUnit::MIN.times(CLAIM_UNITS);
-            let extension = link
+            let extension = unit
                 .extension(CLAIM_UNITS)
                 .min(job.request.deadline.saturating_sub(unextended));
             job.claim_extension_ms = extension.as_millis() as u16;

@@ -481,7 +481,7 @@ impl Replica {
             waits || beside || !batch.jobs.is_empty()
         };
         let is_awaited = self
-            .delay_of_claims(step.now.monotonic, row.shard(), &proposal.value)
+            .unit_of_claims(step.now.monotonic, row.shard(), &proposal.value)
             .is_slow();
         let busy: Vec<bool> = batch
             .handed
@@ -546,10 +546,10 @@ impl Replica {
         };
         self.accept_chosen_intents(step, row, ballot, &executed.value);
         if busy {
-            let link = self.delay_of_claims(now, row.shard(), &executed.value);
+            let unit = self.unit_of_claims(now, row.shard(), &executed.value);
             let owners = &mut self.strong.owners;
             owners.keep(row, ballot, now, self.batches.caps.owners);
-            owners.renew(row, from, now + link.extension(CLAIM_UNITS));
+            owners.renew(row, from, now + unit.extension(CLAIM_UNITS));
         } else {
             self.strong.owners.forget(row);
         }

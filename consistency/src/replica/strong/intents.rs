@@ -243,7 +243,7 @@ impl Replica {
     fn unit_of_intents(&self, now: Duration, shard: ShardId) -> TimeUnit {
         match self.rules.broken(Mutant::SlowLinkRecovered) {
             true => TimeUnit::MIN,
-            false => self.link_delay(now, shard),
+            false => self.time_unit(now, shard),
         }
     }
 

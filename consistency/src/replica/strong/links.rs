@@ -12,13 +12,13 @@ use crate::transaction::{Call, TimeUnit};
 use crate::replica::{Replica, Status};
 
 impl Replica {
-    /// The delay from this node to a shard's nearest quorum.
-    pub(super) fn link_delay(&self, now: Duration, shard: ShardId) -> TimeUnit {
+    /// The unit of time of the links from this node to a shard's nearest quorum.
+    pub(super) fn time_unit(&self, now: Duration, shard: ShardId) -> TimeUnit {
         TimeUnit::new(self.quorum_round_trip(now, shard))
     }
 
-    /// The longest delay that a request with a claim on this value can have. A claim does not name its node, so all voters count.
-    pub(super) fn delay_of_claims(
+    /// The longest unit that a request with a claim on this value can have. A claim does not name its node, so all voters count.
+    pub(super) fn unit_of_claims(
         &self,
         now: Duration,
         shard: ShardId,
@@ -36,7 +36,7 @@ impl Replica {
             .filter_map(trip);
         trips
             .map(TimeUnit::new)
-            .fold(self.link_delay(now, shard), TimeUnit::max)
+            .fold(self.time_unit(now, shard), TimeUnit::max)
     }
 }
 
@@ -44,14 +44,14 @@ impl Call {
     /// Adds the speed of the node's links to a described call. Before stored format 5, claims cannot last longer, so no link counts as slow.
     pub fn measure_link(&mut self, status: &Status) {
         if self.allows_groups && self.region.is_none() {
-            let delays = self.quorums.iter().map(|it| delay_to_majority(it, status));
-            self.link = delays.max().unwrap_or(TimeUnit::MIN);
+            let units = self.quorums.iter().map(|it| unit_of_majority(it, status));
+            self.unit = units.max().unwrap_or(TimeUnit::MIN);
         }
     }
 }
 
-/// The delay to the nearest majority of these regions. It is the shortest unit if no majority is reachable.
-fn delay_to_majority(regions: &BTreeSet<RegionId>, status: &Status) -> TimeUnit {
+/// The unit of the links to the nearest majority of these regions. It is the shortest unit if no majority is reachable.
+fn unit_of_majority(regions: &BTreeSet<RegionId>, status: &Status) -> TimeUnit {
     let trip = |region: &RegionId| {
         let peers = status.peers.iter();
         let peers = peers.filter(|it| it.reachable && it.region == *region);

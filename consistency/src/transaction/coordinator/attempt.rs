@@ -16,8 +16,7 @@ use crate::clock::Hlc;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::limits::indexes::INTENT_MS_PER_OWNER;
 use crate::limits::transactions::{
-    HOT_INTENT_UNITS, INTENT_BYTES_PER_MS, INTENT_MS_PER_MEMBER, INTENT_TIMEOUT_MS_MAX,
-    INTENT_UNITS,
+    HOT_INTENT_UNITS, INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS_MAX, INTENT_UNITS,
 };
 use crate::mutants::Mutant;
 use crate::request::Applied;
@@ -27,9 +26,6 @@ use crate::transaction::{
     Abandoned, Host, IntentAnswer, Member, Priority, TimeUnit, TransactionId,
 };
 use crate::unstable::Refusal;
-
-/// Attempts with an unknown outcome after which a call fails.
-pub(super) const DOUBTS_MAX: u32 = 3;
 
 /// The result of a prepare.
 pub(super) type Answered = Result<IntentAnswer, Refusal>;
@@ -102,7 +98,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         if answers.iter().any(|it| self.is_rejection(it)) {
             return self.abort(&attempt, plan, answers).await.map(|()| false);
         }
-        self.doubts += 1;
+        self.has_doubts = true;
         for (participant, evaluation) in self.members.iter_mut().zip(&plan.evaluations) {
             participant.is_in_doubt |= evaluation.id.is_some();
         }
@@ -197,7 +193,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
     /// The group's own deciding record, unless the only member's record can hold the decision.
     fn own_record(&mut self, plan: &Plan, started: Hlc) -> Option<TransactionRecord> {
         // Only the same deciding record keeps an attempt from committing after an attempt that is in doubt.
-        if self.doubts == 0 {
+        if !self.has_doubts {
             let voters = self.voters();
             let is_needed =
                 self.members.len() > 1 || voters.values().min() != voters.values().max();
@@ -222,7 +218,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         self.own_record.as_ref().map(|it| it.0.clone())
     }
 
-    /// Recovery aborts an attempt whose prepares are still in flight. A large attempt, or one that follows such an abort, gets more time.
+    /// Recovery aborts an attempt whose prepares are still in flight. A large attempt therefore gets more time.
     fn intent_timeout(&self, plan: &Plan) -> Duration {
         let read = plan
             .rows
@@ -233,15 +229,10 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let added_rows: usize = members
             .map(|(it, own)| own.values.len() - it.call.targets.len())
             .sum();
-        let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS
-            + added_rows as u64 * INTENT_MS_PER_OWNER
-            + (self.members.len() as u64 - 1) * INTENT_MS_PER_MEMBER;
+        let extra_ms = bytes as u64 / INTENT_BYTES_PER_MS + added_rows as u64 * INTENT_MS_PER_OWNER;
         let usual = TimeUnit::MIN.times(INTENT_UNITS) + Duration::from_millis(extra_ms);
-        let steps = &self.reader.steps;
-        let left = steps.deadline.saturating_sub(steps.host.now());
-        let raised = (usual * 4u32.pow(self.doubts.min(DOUBTS_MAX))).min(left);
         let cleanups = self.members.iter().map(|it| it.call.cleanup_time * 3 / 2);
-        let timeout = cleanups.fold(usual.max(raised), Duration::max);
+        let timeout = cleanups.fold(usual, Duration::max);
         timeout.min(Duration::from_millis(INTENT_TIMEOUT_MS_MAX))
     }
 

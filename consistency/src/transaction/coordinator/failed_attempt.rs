@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::attempt::{Answered, Attempt, DOUBTS_MAX, Part};
+use super::attempt::{Answered, Attempt, Part};
 use super::errors::{not_applied, too_old};
 use super::plan::Plan;
 use super::{Coordinator, Participant};
@@ -12,6 +12,9 @@ use crate::request::Applied;
 use crate::transaction::completion::Unfinished;
 use crate::transaction::{Abandoned, Host, IntentAnswer, IntentStep, Member, Recovered, Ticket};
 use crate::unstable::{Reason, Refusal};
+
+/// Attempts with an unknown outcome after which a call fails.
+const DOUBTS_MAX: u32 = 3;
 
 impl<H: Host, M: Member> Coordinator<'_, H, M> {
     /// Completes an attempt in which these prepares have an unknown outcome, and returns whether it has committed.
