@@ -155,7 +155,8 @@ use crate::store::{Store, StoreError, View};
 
 pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
 pub(crate) use self::budget::{
-    Behind, Budget, BudgetPart, Charge, GroupMemory, ReadAhead, RequestMemory, Transfer, Transfers,
+    Awaited, Behind, Budget, BudgetPart, Charge, GroupMemory, Holder, ReadAhead, RequestMemory,
+    StallWatch, Transfer, Transfers,
 };
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;

@@ -126,12 +126,18 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- the memory budget for requests and replies in flight (`driver/budget.rs`)
 
-/// The bytes that callers share in each of the budget's three parts. The whole budget must fit into the node's target of the cache plus
+/// The bytes that connections share in each of the budget's three parts. The whole budget must fit into the node's target of the cache plus
 /// 256 MiB, together with up to 48 MiB of write buffers and the other items in `docs/operate/sizing.md`.
 pub(crate) const BUDGET_PART_BYTES: usize = 32 << 20;
 
 /// The further bytes in each part that only small charges can use, so that large requests cannot keep small ones out.
 pub(crate) const BUDGET_RESERVE_BYTES: usize = 4 << 20;
+
+/// The bytes of the part for requests that are shared by the requests that wait for other nodes. The largest charge must fit.
+pub(crate) const BUDGET_REMOTE_BYTES: usize = CHARGE_BYTES_MAX;
+
+/// The charges of a user's other connections, divided by this, count against a connection's share. A user then leaves a fifth of a part.
+pub(crate) const SIBLING_CLAIM_DIVISOR: usize = 4;
 
 /// The most bytes in the bodies of all requests that wait for a charge. With it, 32 clients can write the largest value at once.
 pub(crate) const BUDGET_UNREAD_BYTES: usize = 32 << 20;
@@ -161,8 +167,12 @@ pub(crate) const REQUEST_BASE_BYTES: usize = 4 << 10;
 /// The largest charge that a request releases while it waits for changes, in bytes. Larger requests would add up to too much memory.
 pub(crate) const IDLE_REQUEST_BYTES_MAX: usize = 8 << 10;
 
-/// How long a new request waits for its charge if no other waiting request is admitted. The pings of a Pipe wait behind it.
+/// How long a request that already holds memory waits for another charge, unless its queue advances.
 pub(crate) const MEMORY_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a new request waits for its charge if no other waiting request is admitted. The pings of a Pipe wait behind it. It exceeds
+/// [`MEMORY_WAIT`], so that the request outlasts those that are queued behind an unreachable region.
+pub(crate) const ADMISSION_STALL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a new request waits for its charge while the queue advances, so that a busy node slows its clients down before it rejects them.
 pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -170,9 +180,15 @@ pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The rows in a page whose full size did not fit into the budget in time. A page of this many ordinary rows fits into the reserve.
 pub(crate) const SHORT_PAGE_ROWS: u32 = 8;
 
-/// A connection is closed if one body or reply has been in transfer for this whole period, and the budget has rejected a request in it.
-/// A client with 300 kbit/s transfers the largest value in this time.
-pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(30);
+/// A connection is stalled if one body or reply has been in transfer for this whole period without progress. The period covers several
+/// retransmissions of TCP.
+pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(5);
+
+/// The fewest bytes in a period that count as progress. This is 26 kbit/s, and far more than pings.
+pub(crate) const TRANSFER_PROGRESS_BYTES_MIN: usize = 16 << 10;
+
+/// How often a stalled connection checks whether another connection waits for its memory.
+pub(crate) const STALLED_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The largest body that is read before it is charged, in bytes. It is one HTTP/2 frame, which the node has to buffer anyway.
 pub(crate) const SMALL_BODY_BYTES_MAX: usize = 16 << 10;

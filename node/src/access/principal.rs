@@ -15,7 +15,7 @@ use super::fields::Fields;
 use super::grant::{KeyPrefixes, Need, Verb};
 use super::rules::{ANONYMOUS, ROOT, Rules, User};
 use super::{Access, KnownRules};
-use crate::driver::Caller;
+use crate::driver::{Caller, Holder};
 use crate::limits::{OVERLAP_LEAST, RATE_BURST};
 use crate::settings::Names;
 
@@ -174,6 +174,7 @@ pub(crate) struct Principal {
     pub(crate) region: RegionId,
     /// Selects the queue in which the caller's requests wait.
     pub(crate) caller: Caller,
+    connection: Caller,
     rights: Rights,
 }
 
@@ -230,6 +231,7 @@ impl Access {
             purpose: None,
             region: names.region_of(beside),
             caller: shown.connection,
+            connection: shown.connection,
             rights,
         };
         if let Rights::Of(users, at) = &principal.rights {
@@ -257,6 +259,11 @@ impl Access {
 }
 
 impl Principal {
+    /// The owner of the share of the memory budget to which the request is charged.
+    pub(crate) fn holder(&self) -> Holder {
+        Holder::new(self.caller, self.connection)
+    }
+
     /// Checks that the caller has the permission for `need`.
     pub(crate) fn check(&self, names: &Names, need: Need<'_>) -> Result<(), Denial> {
         match &self.rights {

@@ -3,7 +3,8 @@
 //! The budget has three *parts*: for requests, for replies, and for the values that transactions read. The holder of a charge may wait
 //! only for a later part, so waiting cannot form a cycle.
 //!
-//! In each part, small charges come from a reserve that needs no lock. All other charges are divided among the callers by [`Shares`].
+//! In each part, small charges come from a reserve that needs no lock. All other charges are divided among their holders
+//! (`budget/shares.rs`).
 //!
 //! `budget/request.rs` holds the charges of one request, and `budget/group.rs` the charge of a group of transactions.
 //! `budget/transfers.rs` detects clients that keep charges by stalling. `budget/read_ahead.rs` limits the bytes behind the
@@ -12,11 +13,11 @@
 mod group;
 mod read_ahead;
 mod request;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod transfers;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -25,15 +26,17 @@ use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 pub(crate) use self::group::GroupMemory;
 pub(crate) use self::read_ahead::{Behind, ReadAhead};
 pub(crate) use self::request::RequestMemory;
-pub(crate) use self::transfers::{Transfer, Transfers};
-use super::caller::{Caller, Shares};
+pub(crate) use self::shares::{Awaited, Holder};
+use self::shares::{Ledger, WaitersAhead};
+pub(crate) use self::transfers::{StallWatch, Transfer, Transfers};
+use super::caller::Caller;
 use crate::limits::{
-    BUDGET_PART_BYTES, BUDGET_RESERVE_BYTES, BUDGET_UNREAD_BYTES, CHARGE_BYTES_MAX, MEMORY_WAIT,
+    ADMISSION_STALL_MAX, BUDGET_RESERVE_BYTES, BUDGET_UNREAD_BYTES, CHARGE_BYTES_MAX, MEMORY_WAIT,
     SMALL_CHARGE_BYTES_MAX,
 };
 use crate::lock::lock;
@@ -73,7 +76,7 @@ struct Pool {
 }
 
 struct Queue {
-    shares: Shares,
+    shares: Ledger,
     /// In the order of arrival.
     waiters: Vec<Waiter>,
     /// The number of waiters that have been granted a share so far.
@@ -81,42 +84,22 @@ struct Queue {
 }
 
 struct Waiter {
-    caller: Caller,
+    holder: Holder,
     bytes: usize,
     sender: oneshot::Sender<Charge>,
 }
 
-/// The waiters that a later charge must not overtake. Without this rule, a stream of small charges would starve a large one.
-#[derive(Default)]
-struct WaitersAhead {
-    callers: BTreeSet<Caller>,
-    /// Whether one of the callers holds no share. The callers that hold one then get no more.
-    has_caller_without_share: bool,
-}
-
-impl WaitersAhead {
-    fn add(&mut self, caller: Caller, shares: &Shares) {
-        self.callers.insert(caller);
-        self.has_caller_without_share |= !shares.is_held_by(caller);
-    }
-
-    fn blocks(&self, caller: Caller, shares: &Shares) -> bool {
-        self.callers.contains(&caller)
-            || (self.has_caller_without_share && shares.is_held_by(caller))
-    }
-}
-
 impl Queue {
     /// Takes bytes from the shares, unless a waiter has priority.
-    fn take_in_turn(&mut self, caller: Caller, bytes: usize) -> bool {
+    fn take_in_turn(&mut self, holder: Holder, bytes: usize) -> bool {
         let mut ahead = WaitersAhead::default();
         for waiter in &self.waiters {
-            ahead.add(waiter.caller, &self.shares);
-            if ahead.blocks(caller, &self.shares) {
+            ahead.add(waiter.holder, &self.shares);
+            if ahead.blocks(holder, bytes, &self.shares) {
                 return false;
             }
         }
-        self.shares.take(caller, bytes)
+        self.shares.take(holder, bytes)
     }
 }
 
@@ -136,16 +119,17 @@ impl Pool {
             has_small_waiters: AtomicBool::new(false),
             is_overdrawn: AtomicBool::new(false),
             queue: Mutex::new(Queue {
-                shares: Shares::of(BUDGET_PART_BYTES),
+                shares: Ledger::default(),
                 waiters: Vec::new(),
                 grants: 0,
             }),
         }
     }
 
-    fn try_reserve(&self, bytes: usize) -> bool {
+    fn try_reserve(&self, holder: Holder, bytes: usize) -> bool {
         let add = |used: usize| (used + bytes <= BUDGET_RESERVE_BYTES).then_some(used + bytes);
         bytes <= SMALL_CHARGE_BYTES_MAX
+            && !holder.is_remote()
             && self
                 .reserved
                 .fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)
@@ -178,7 +162,7 @@ impl Budget {
     fn grant(
         self: &Arc<Budget>,
         part: BudgetPart,
-        caller: Caller,
+        holder: Holder,
         bytes: usize,
         is_reserved: bool,
     ) -> Charge {
@@ -186,18 +170,18 @@ impl Budget {
         Charge {
             budget: Arc::clone(self),
             part,
-            caller,
+            holder,
             bytes,
             is_reserved,
         }
     }
 
     /// A charge of no bytes, which can grow.
-    pub(crate) fn empty_charge(self: &Arc<Budget>, part: BudgetPart, caller: Caller) -> Charge {
+    pub(crate) fn empty_charge(self: &Arc<Budget>, part: BudgetPart, holder: Holder) -> Charge {
         Charge {
             budget: Arc::clone(self),
             part,
-            caller,
+            holder,
             bytes: 0,
             is_reserved: true,
         }
@@ -206,44 +190,44 @@ impl Budget {
     pub(crate) fn try_charge(
         self: &Arc<Budget>,
         part: BudgetPart,
-        caller: Caller,
+        holder: Holder,
         bytes: usize,
     ) -> Option<Charge> {
         let pool = self.pool(part);
-        let is_reserved = pool.try_reserve(bytes);
+        let is_reserved = pool.try_reserve(holder, bytes);
         let fits = is_reserved
-            || (bytes <= CHARGE_BYTES_MAX && lock(&pool.queue).take_in_turn(caller, bytes));
-        fits.then(|| self.grant(part, caller, bytes, is_reserved))
+            || (bytes <= CHARGE_BYTES_MAX && lock(&pool.queue).take_in_turn(holder, bytes));
+        fits.then(|| self.grant(part, holder, bytes, is_reserved))
     }
 
     /// Charges memory that is already in use, even beyond the budget.
     pub(crate) fn force(
         self: &Arc<Budget>,
         part: BudgetPart,
-        caller: Caller,
+        holder: Holder,
         bytes: usize,
     ) -> Charge {
         let pool = self.pool(part);
-        let is_reserved = pool.try_reserve(bytes);
+        let is_reserved = pool.try_reserve(holder, bytes);
         if !is_reserved {
             let mut queue = lock(&pool.queue);
-            queue.shares.charge(caller, bytes);
+            queue.shares.add(holder, bytes);
             pool.is_overdrawn
                 .store(queue.shares.is_overdrawn(), Ordering::Relaxed);
         }
-        self.grant(part, caller, bytes, is_reserved)
+        self.grant(part, holder, bytes, is_reserved)
     }
 
     /// Waits for a charge of `bytes`, or of [`CHARGE_BYTES_MAX`] if that is less. Returns `None` after `patience`.
     pub(crate) async fn wait(
         self: &Arc<Budget>,
         part: BudgetPart,
-        caller: Caller,
+        holder: Holder,
         bytes: usize,
         patience: Duration,
     ) -> Option<Charge> {
         let bytes = bytes.min(CHARGE_BYTES_MAX);
-        let charge = self.try_charge(part, caller, bytes);
+        let charge = self.try_charge(part, holder, bytes);
         if charge.is_some() || patience.is_zero() {
             return charge;
         }
@@ -253,7 +237,7 @@ impl Budget {
         {
             let mut queue = lock(&pool.queue);
             queue.waiters.push(Waiter {
-                caller,
+                holder,
                 bytes,
                 sender,
             });
@@ -265,18 +249,18 @@ impl Budget {
         timeout(patience, granted).await.ok()?.ok()
     }
 
-    /// Whether the caller has unsent replies while the budget is exceeded. The reply to a write or a pull cannot be dropped, so its charge
-    /// is forced, and a caller must not pile up such replies.
-    fn has_backlog(&self, caller: Caller) -> bool {
+    /// Whether the user has unsent replies while the budget is exceeded. The reply to a write or a pull cannot be dropped, so its charge
+    /// is forced, and a user must not pile up such replies.
+    fn has_backlog(&self, holder: Holder) -> bool {
         self.replies.is_overdrawn.load(Ordering::Relaxed)
-            && lock(&self.replies.queue).shares.is_held_by(caller)
+            && lock(&self.replies.queue).shares.is_held_by_user_of(holder)
     }
 
     /// Charges a new request if it does not have to wait.
-    pub(crate) fn try_admit(self: &Arc<Budget>, caller: Caller, bytes: usize) -> Option<Charge> {
-        match self.has_backlog(caller) {
+    pub(crate) fn try_admit(self: &Arc<Budget>, holder: Holder, bytes: usize) -> Option<Charge> {
+        match self.has_backlog(holder) {
             true => None,
-            false => self.try_charge(BudgetPart::Requests, caller, bytes.min(CHARGE_BYTES_MAX)),
+            false => self.try_charge(BudgetPart::Requests, holder, bytes.min(CHARGE_BYTES_MAX)),
         }
     }
 
@@ -286,38 +270,77 @@ impl Budget {
     }
 
     /// Waits for the charge of a new request. `unread` is the part of its body that is in memory meanwhile. If that does not fit, the
-    /// request cannot wait. It also stops waiting once the queue has not advanced for [`MEMORY_WAIT`].
+    /// request cannot wait. It also stops waiting once the queue has not advanced for [`ADMISSION_STALL_MAX`].
     pub(crate) async fn admit(
         self: &Arc<Budget>,
-        caller: Caller,
+        holder: Holder,
         bytes: usize,
         unread: usize,
         patience: Duration,
     ) -> Option<Charge> {
-        if let Some(charge) = self.try_admit(caller, bytes) {
+        if let Some(charge) = self.try_admit(holder, bytes) {
             return Some(charge);
         }
         let _unread = self.try_buffer(unread)?;
-        if self.has_backlog(caller) {
-            // The amount is too large for the reserve, so it is granted only when the caller is within its share again.
+        if self.has_backlog(holder) {
+            // The amount is too large for the reserve, so it is granted only when the holder is within its share again.
             self.wait(
                 BudgetPart::Replies,
-                caller,
+                holder,
                 SMALL_CHARGE_BYTES_MAX + 1,
                 patience.min(MEMORY_WAIT),
             )
             .await?;
         }
-        let mut waiting = pin!(self.wait(BudgetPart::Requests, caller, bytes, patience));
+        let mut waiting = pin!(self.wait(BudgetPart::Requests, holder, bytes, patience));
         let grants = || lock(&self.requests.queue).grants;
         loop {
             let before = grants();
-            match timeout(MEMORY_WAIT, waiting.as_mut()).await {
+            match timeout(ADMISSION_STALL_MAX, waiting.as_mut()).await {
                 Ok(charge) => return charge,
                 Err(_) if grants() == before => return None,
                 Err(_) => {}
             }
         }
+    }
+
+    /// Waits for the charge of a remote holder, but only while that holder has received a charge in the last [`MEMORY_WAIT`]. The request
+    /// keeps its local charge meanwhile, so the requests behind stuck ones must fail at once.
+    async fn wait_for_remote(
+        self: &Arc<Budget>,
+        holder: Holder,
+        bytes: usize,
+        patience: Duration,
+    ) -> Option<Charge> {
+        let mut waiting = pin!(self.wait(BudgetPart::Requests, holder, bytes, patience));
+        let advanced_at = || lock(&self.requests.queue).shares.advanced_at(holder);
+        loop {
+            let before = advanced_at();
+            let stalls_at = before.unwrap_or_else(Instant::now) + MEMORY_WAIT;
+            match timeout_at(stalls_at, waiting.as_mut()).await {
+                Ok(charge) => return charge,
+                Err(_) if advanced_at() == before => return None,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Whether a connection holds more of a part than another connection that waits for that part. The bodies of waiting requests have
+    /// no holders, so every connection is suspected once they have nearly reached their limit.
+    fn is_in_the_way(&self, connection: Caller) -> bool {
+        let keeps_from_waiter = |pool: &Pool| {
+            let queue = lock(&pool.queue);
+            if queue.waiters.is_empty() {
+                return false;
+            }
+            let totals = queue.shares.by_connection();
+            let own = totals.get(&connection);
+            let mut waiters = queue.waiters.iter();
+            waiters.any(|it| totals.get(&it.holder.connection) < own)
+        };
+        self.unread.available_permits() < BUDGET_UNREAD_BYTES / 8
+            || keeps_from_waiter(&self.requests)
+            || keeps_from_waiter(&self.replies)
     }
 
     /// Grants the charges of all waiters that fit and whose turn it is.
@@ -329,13 +352,13 @@ impl Budget {
             if waiter.sender.is_closed() {
                 continue;
             }
-            let is_reserved = pool.try_reserve(waiter.bytes);
-            let is_next = !ahead.blocks(waiter.caller, &queue.shares);
-            if is_reserved || (is_next && queue.shares.take(waiter.caller, waiter.bytes)) {
+            let is_reserved = pool.try_reserve(waiter.holder, waiter.bytes);
+            let is_next = !ahead.blocks(waiter.holder, waiter.bytes, &queue.shares);
+            if is_reserved || (is_next && queue.shares.take(waiter.holder, waiter.bytes)) {
                 queue.grants += u64::from(!is_reserved);
                 served.push((waiter, is_reserved));
             } else {
-                ahead.add(waiter.caller, &queue.shares);
+                ahead.add(waiter.holder, &queue.shares);
                 queue.waiters.push(waiter);
             }
         }
@@ -351,7 +374,7 @@ impl Budget {
         for (waiter, is_reserved) in served {
             let _ = waiter
                 .sender
-                .send(self.grant(part, waiter.caller, waiter.bytes, is_reserved));
+                .send(self.grant(part, waiter.holder, waiter.bytes, is_reserved));
         }
     }
 }
@@ -360,7 +383,7 @@ impl Budget {
 pub struct Charge {
     budget: Arc<Budget>,
     part: BudgetPart,
-    caller: Caller,
+    holder: Holder,
     bytes: usize,
     is_reserved: bool,
 }
@@ -371,7 +394,7 @@ impl Charge {
         self.bytes
     }
 
-    /// Grows the charge to at least `bytes` without waiting. Returns false, and keeps the size, if the caller's share or the limit for
+    /// Grows the charge to at least `bytes` without waiting. Returns false, and keeps the size, if the holder's share or the limit for
     /// one charge does not allow that.
     #[must_use]
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
@@ -379,7 +402,7 @@ impl Charge {
             return true;
         }
         if self.is_reserved || bytes > CHARGE_BYTES_MAX {
-            let Some(larger) = self.budget.try_charge(self.part, self.caller, bytes) else {
+            let Some(larger) = self.budget.try_charge(self.part, self.holder, bytes) else {
                 return false;
             };
             *self = larger;
@@ -387,9 +410,9 @@ impl Charge {
         }
         // Decide as for a new charge of the whole size, so that growing in steps reaches the same sizes.
         let mut queue = lock(&self.budget.pool(self.part).queue);
-        queue.shares.give_back(self.caller, self.bytes);
-        if !queue.shares.take(self.caller, bytes) {
-            queue.shares.charge(self.caller, self.bytes);
+        queue.shares.release(self.holder, self.bytes);
+        if !queue.shares.take(self.holder, bytes) {
+            queue.shares.add(self.holder, self.bytes);
             return false;
         }
         self.budget.charged.inc_by((bytes - self.bytes) as i64);
@@ -411,7 +434,7 @@ impl Charge {
         if self.is_reserved {
             pool.reserved.fetch_sub(released, Ordering::SeqCst);
         } else {
-            lock(&pool.queue).shares.give_back(self.caller, released);
+            lock(&pool.queue).shares.release(self.holder, released);
         }
         if !self.is_reserved || pool.has_small_waiters.load(Ordering::SeqCst) {
             self.budget.serve_waiters(self.part);
@@ -427,9 +450,9 @@ impl Charge {
         bytes: usize,
         patience: Duration,
     ) -> impl Future<Output = Option<Charge>> + use<> {
-        let (budget, part, caller) = (Arc::clone(&self.budget), self.part, self.caller);
-        *self = budget.empty_charge(part, caller);
-        async move { budget.wait(part, caller, bytes, patience).await }
+        let (budget, part, holder) = (Arc::clone(&self.budget), self.part, self.holder);
+        *self = budget.empty_charge(part, holder);
+        async move { budget.wait(part, holder, bytes, patience).await }
     }
 
     /// Replaces the estimate for a request with its actual size, but with at most [`CHARGE_BYTES_MAX`]. If the charge cannot grow, the
@@ -447,7 +470,7 @@ impl Charge {
         self.shrink_to(0);
         let admitted = self
             .budget
-            .admit(self.caller, bytes, received, patience)
+            .admit(self.holder, bytes, received, patience)
             .await;
         admitted.map(|charge| *self = charge).is_some()
     }

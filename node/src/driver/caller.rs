@@ -72,15 +72,6 @@ impl Shares {
         *self.held.entry(caller).or_default() += amount;
     }
 
-    /// Whether [`Shares::charge`] has exceeded the capacity.
-    pub(super) fn is_overdrawn(&self) -> bool {
-        self.used > self.all
-    }
-
-    pub(super) fn is_held_by(&self, caller: Caller) -> bool {
-        self.held.get(&caller).is_some_and(|it| *it > 0)
-    }
-
     /// Releases an amount that was granted or charged.
     pub(crate) fn give_back(&mut self, caller: Caller, amount: usize) {
         self.used = self.used.saturating_sub(amount);

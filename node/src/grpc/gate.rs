@@ -65,7 +65,7 @@ pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next)
     };
     if path == PIPE {
         let response = intake::open(&gate, call, shown.clone(), Request::from_parts(head, body));
-        return charge_response(response, service, &shown, principal.caller, None);
+        return charge_response(response, service, &shown, principal.holder(), None);
     }
     let (message, charge) = match gate.receive(call, &head, body, &shown, &principal).await {
         Ok(received) => received,
@@ -77,7 +77,7 @@ pub(super) async fn gate(State(gate): State<Gate>, request: Request, next: Next)
     let response = Arc::clone(&memory)
         .scope(next.run(Request::from_parts(head, body)))
         .await;
-    charge_response(response, service, &shown, principal.caller, Some(memory))
+    charge_response(response, service, &shown, principal.holder(), Some(memory))
 }
 
 impl Gate {
@@ -131,7 +131,7 @@ impl Gate {
             .map_err(|failure| reject(failure, &start.bytes[..]))?;
         // A caller without credentials must not keep a charge by leaving its stream open.
         if !is_denied {
-            let _transfer = shown.transfers.begin();
+            let _transfer = shown.transfers.begin(self.service.budget());
             reader.finish().await?;
         }
         Ok((start.bytes, charge))

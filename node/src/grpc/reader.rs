@@ -205,7 +205,7 @@ impl Reader {
         let arrival = Arrival {
             service,
             shown,
-            caller: principal.caller,
+            holder: principal.holder(),
             encoding,
             length: Some(start.length),
             length_max: REQUEST_BYTES_MAX,

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::gateway::{Gateway, ServiceName, command_named};
 use super::outgoing::charge_response;
 use crate::access::{Credentials, Principal};
-use crate::driver::{Caller, Charge, RequestMemory};
+use crate::driver::{Charge, Holder, RequestMemory};
 use crate::failure::Failure;
 use crate::json::structure_bytes;
 use crate::limits::{
@@ -86,7 +86,10 @@ pub(super) async fn admit(
         Purpose::Call | Purpose::TableOperation => service.identify(&shown).await,
     };
     let (bytes, memory) = if purpose == Purpose::Bodiless && body.is_end_stream() {
-        (Bytes::new(), service.memory_without_body(principal.caller))
+        (
+            Bytes::new(),
+            service.memory_without_body(principal.holder()),
+        )
     } else {
         let mut body = IncomingBody::new(&head, body);
         match receive(service, &mut body, &shown, &principal).await {
@@ -105,7 +108,7 @@ pub(super) async fn admit(
     {
         return gateway.answer(Err(service.out_of_memory()));
     }
-    charge_response(response, service, &shown, principal.caller, Some(memory))
+    charge_response(response, service, &shown, principal.holder(), Some(memory))
 }
 
 /// Checks the credentials, and admits the body.
@@ -123,7 +126,7 @@ async fn receive(
     };
     let encoding = Json { list_bytes_max };
     let admitted = body
-        .admit(service, shown, principal.caller, encoding, length_max)
+        .admit(service, shown, principal.holder(), encoding, length_max)
         .await;
     admitted.map_err(|error| match (error, denial) {
         (BodyError::TooLarge(_) | BodyError::TooManyItems(_), Some(denial)) => denial.into(),
@@ -219,19 +222,19 @@ impl IncomingBody {
         }
     }
 
-    /// Reads a body of at most `length_max` bytes at the expense of `caller`. After a failure, call [`IncomingBody::discard`].
+    /// Reads a body of at most `length_max` bytes at the expense of `holder`. After a failure, call [`IncomingBody::discard`].
     pub(super) async fn admit<E: Encoding<Error = axum::Error>>(
         &mut self,
         service: &Service,
         shown: &Credentials,
-        caller: Caller,
+        holder: Holder,
         encoding: E,
         length_max: usize,
     ) -> Result<(Bytes, Charge), BodyError<axum::Error>> {
         let arrival = Arrival {
             service,
             shown,
-            caller,
+            holder,
             encoding,
             length: self.length,
             length_max,

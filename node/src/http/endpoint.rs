@@ -20,7 +20,7 @@ use super::guard;
 use super::outgoing::charge_response;
 use super::probes::Accepted;
 use crate::access::Credentials;
-use crate::driver::Charge;
+use crate::driver::{Charge, Holder};
 use crate::limits::{ENDPOINT_BODY_BYTES_MAX, ENDPOINT_BODY_WITHIN, ENDPOINT_UNSCREENED_BYTES_MAX};
 use crate::service::request::arrival::{BodyError, Encoding};
 use crate::service::request::endpoint::{LocalNode, Tables};
@@ -151,7 +151,13 @@ impl Server {
                 .insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let response = response.map(Body::from);
-        charge_response(response, &self.node.0, &shown, shown.connection, None)
+        charge_response(
+            response,
+            &self.node.0,
+            &shown,
+            Holder::alone(shown.connection),
+            None,
+        )
     }
 
     /// Reads the body at the expense of the connection, because the caller's signature covers the body. Sets `charge` if that succeeds.
@@ -161,8 +167,8 @@ impl Server {
         shown: &Credentials,
         charge: &mut Option<Charge>,
     ) -> Result<Bytes, Rejection> {
-        let (service, caller) = (&self.node.0, shown.connection);
-        let admit = incoming.admit(service, shown, caller, Opaque, ENDPOINT_BODY_BYTES_MAX);
+        let (service, holder) = (&self.node.0, Holder::alone(shown.connection));
+        let admit = incoming.admit(service, shown, holder, Opaque, ENDPOINT_BODY_BYTES_MAX);
         let received = timeout(ENDPOINT_BODY_WITHIN, admit).await;
         match received {
             Ok(Ok((bytes, admitted))) => {

@@ -138,7 +138,7 @@ async fn read_page(
     let context = RequestContext::alone(shown, None);
     let memory = gateway
         .service
-        .memory_without_body(gateway.service.identify_now(shown).caller);
+        .memory_without_body(gateway.service.identify_now(shown).holder());
     memory
         .scope(Box::pin(gateway.kv(
             "changes",

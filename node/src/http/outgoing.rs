@@ -10,22 +10,22 @@ use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
 use crate::access::Credentials;
-use crate::driver::{Budget, BudgetPart, Caller, Charge, RequestMemory, Transfer, Transfers};
+use crate::driver::{Budget, BudgetPart, Charge, Holder, RequestMemory, Transfer, Transfers};
 use crate::service::Service;
 
-/// Charges each chunk of a response to `caller`. The request's own `memory` is kept until the first chunk has been encoded.
+/// Charges each chunk of a response to `holder`. The request's own `memory` is kept until the first chunk has been encoded.
 pub(crate) fn charge_response(
     response: Response,
     service: &Service,
     shown: &Credentials,
-    caller: Caller,
+    holder: Holder,
     memory: Option<Arc<RequestMemory>>,
 ) -> Response {
     response.map(|body| {
         Body::new(ChargedBody {
             body,
             budget: Arc::clone(service.budget()),
-            caller,
+            holder,
             transfers: Arc::clone(&shown.transfers),
             memory,
         })
@@ -35,7 +35,7 @@ pub(crate) fn charge_response(
 struct ChargedBody {
     body: Body,
     budget: Arc<Budget>,
-    caller: Caller,
+    holder: Holder,
     transfers: Arc<Transfers>,
     memory: Option<Arc<RequestMemory>>,
 }
@@ -67,8 +67,8 @@ impl HttpBody for ChargedBody {
             Bytes::from_owner(ChargedChunk {
                 _charge: this
                     .budget
-                    .force(BudgetPart::Replies, this.caller, bytes.len()),
-                _transfer: this.transfers.begin(),
+                    .force(BudgetPart::Replies, this.holder, bytes.len()),
+                _transfer: this.transfers.begin(&this.budget),
                 bytes,
             })
         };

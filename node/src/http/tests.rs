@@ -770,7 +770,7 @@ async fn full_budget_rejects_a_large_body_and_serves_a_small_one() {
     let _held = node
         .service
         .budget()
-        .force(part, crate::driver::Caller::fresh(), bytes);
+        .force(part, crate::driver::Holder::fresh(), bytes);
     let large = format!("{{{}}}", " ".repeat(100_000));
     let (status, _, body) = ask(address, "POST", "/v1/admin/topology", &large).await;
     assert!(status == 429 && body.contains("OVERLOADED"), "{body}");

@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at};
+use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
@@ -30,10 +30,11 @@ use tonic::transport::server::Connected;
 
 use crate::access::{Credentials, Who};
 use crate::certs::Certs;
+use crate::driver::StallWatch;
 use crate::http::probes::Accepted;
 use crate::limits::{
     CLIENT_CONNECTIONS_MAX, FILES_WANTED, HANDSHAKE_WITHIN, HTTP_READ_BYTES_MAX,
-    METRICS_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS, TRANSFER_PERIOD,
+    METRICS_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, RESERVED_CONNECTION_LASTS,
 };
 use crate::metrics::Metrics;
 
@@ -327,21 +328,15 @@ pub(super) struct Connection {
     stream: Transport,
     shown: Credentials,
     counted: Counted,
-    /// Ticks at the end of each period in which transfers are counted.
-    periods: Interval,
-    /// The node's count of rejections by the memory budget at the start of the period.
-    rejections: u64,
+    stalls: StallWatch,
     /// The most bytes that one read returns.
     read_bytes_max: usize,
 }
 
 impl Connection {
     fn new(stream: Transport, shown: Credentials, counted: Counted) -> Connection {
-        let mut periods = interval_at(Instant::now() + TRANSFER_PERIOD, TRANSFER_PERIOD);
-        periods.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Connection {
-            periods,
-            rejections: counted.metrics.memory_rejections.get(),
+            stalls: StallWatch::new(shown.connection, &shown.transfers),
             read_bytes_max: usize::MAX,
             stream,
             shown,
@@ -352,18 +347,12 @@ impl Connection {
     /// Fails if the connection has used a reserved slot for too long, or if a stalled transfer keeps memory that other requests lack.
     /// Otherwise arranges for the task to be woken for the next check.
     fn check_expiry(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while self.periods.poll_tick(context).is_ready() {
-            let before = std::mem::replace(
-                &mut self.rejections,
-                self.counted.metrics.memory_rejections.get(),
+        if self.stalls.poll_evicted(context).is_ready() {
+            tracing::warn!(
+                listener = self.counted.name,
+                "closing a client connection whose stalled request or reply holds memory that other requests need"
             );
-            if self.shown.transfers.end_period() && self.rejections > before {
-                tracing::warn!(
-                    listener = self.counted.name,
-                    "closing a client connection whose stalled request or reply holds memory that other requests need"
-                );
-                return Err(io::ErrorKind::TimedOut.into());
-            }
+            return Err(io::ErrorKind::TimedOut.into());
         }
         let expiry = self.counted.expiry.as_mut();
         match expiry.is_some_and(|it| it.as_mut().poll(context).is_ready()) {
@@ -410,7 +399,9 @@ impl AsyncRead for Connection {
             let read = part.filled().len();
             into.advance(read);
         }
-        shown.read_ahead.count(into.filled().len() - before);
+        let read = into.filled().len() - before;
+        shown.read_ahead.count(read);
+        this.stalls.count(read);
         Poll::Ready(Ok(()))
     }
 }
@@ -423,7 +414,9 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.check_expiry(context)?;
-        Pin::new(&mut this.stream).poll_write(context, bytes)
+        let written = ready!(Pin::new(&mut this.stream).poll_write(context, bytes))?;
+        this.stalls.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_write_vectored(
@@ -433,7 +426,9 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         this.check_expiry(context)?;
-        Pin::new(&mut this.stream).poll_write_vectored(context, slices)
+        let written = ready!(Pin::new(&mut this.stream).poll_write_vectored(context, slices))?;
+        this.stalls.count(written);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -454,10 +449,14 @@ mod tests {
     use std::path::Path;
 
     use hansa_consistency::key::NodeId;
+    use prometheus_client::metrics::gauge::Gauge;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
     use tokio_stream::StreamExt as _;
 
     use super::*;
+    use crate::driver::{Budget, BudgetPart, Holder};
+    use crate::limits::{CHARGE_BYTES_MAX, TRANSFER_PERIOD};
     use crate::settings::{Names, TOPOLOGY_EXAMPLE, TopologySettings};
 
     fn metrics() -> Arc<Metrics> {
@@ -467,7 +466,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stalled_connection_is_closed_only_while_the_budget_rejects_requests() {
+    async fn a_stalled_connection_is_closed_only_when_another_waits_for_its_memory() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let (address, metrics) = (listener.local_addr().unwrap(), metrics());
@@ -475,12 +474,16 @@ mod tests {
         let _client = TcpStream::connect(address).await.unwrap();
         let mut served = bounded.next().await.unwrap().unwrap();
         tokio::time::pause();
-        let (_stalled, mut byte) = (served.shown.transfers.begin(), [0]);
+        let (budget, part) = (Budget::new(Gauge::default()), BudgetPart::Replies);
+        let holder = Holder::alone(served.shown.connection);
+        let _held = budget.force(part, holder, CHARGE_BYTES_MAX);
+        let (_stalled, mut byte) = (served.shown.transfers.begin(&budget), [0]);
         let read = tokio::time::timeout(3 * TRANSFER_PERIOD, served.read(&mut byte)).await;
         assert!(read.is_err(), "{read:?}");
-        metrics.memory_rejections.inc();
-        let read = tokio::time::timeout(3 * TRANSFER_PERIOD, served.read(&mut byte)).await;
-        assert_eq!(read.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
+        tokio::select! {
+            read = served.read(&mut byte) => assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut),
+            _ = budget.wait(part, Holder::fresh(), CHARGE_BYTES_MAX, Duration::from_secs(1)) => panic!("the connection stayed open"),
+        }
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ use hansa_consistency::key::Row;
 use hansa_consistency::unstable::Command;
 use hansa_consistency::unstable::transaction::IntentStep;
 
-use super::{Budget, BudgetPart, Charge};
+use super::{Budget, BudgetPart, Charge, Holder};
 use crate::driver::caller::Caller;
 use crate::limits::{CHARGE_BYTES_MAX, TRANSACTION_GROUP_READ_BYTES_MAX, TRANSACTION_UNIT_BYTES};
 use crate::lock::lock;
@@ -60,7 +60,7 @@ fn charge_for(bytes: usize) -> usize {
 impl GroupMemory {
     pub(crate) fn new(budget: &Arc<Budget>, caller: Caller) -> Arc<GroupMemory> {
         Arc::new(GroupMemory(Mutex::new(Values {
-            charge: budget.empty_charge(BudgetPart::Transactions, caller),
+            charge: budget.empty_charge(BudgetPart::Transactions, Holder::alone(caller)),
             kept: BTreeMap::new(),
             kept_bytes: 0,
             discarded: BTreeMap::new(),

@@ -142,8 +142,10 @@ impl Drop for Behind {
 #[cfg(test)]
 mod tests {
     use futures_util::future::poll_fn;
+    use prometheus_client::metrics::gauge::Gauge;
 
     use super::*;
+    use crate::driver::budget::Budget;
 
     const WINDOW: usize = STREAM_WINDOW_BYTES as usize;
 
@@ -189,7 +191,8 @@ mod tests {
         assert!(pause_of(&connection, &transfers).await >= READ_PAUSE_MAX);
         drop(behind);
 
-        let (_behind, _transfer) = (connection.fall_behind(&total), transfers.begin());
+        let budget = Budget::new(Gauge::default());
+        let (_behind, _transfer) = (connection.fall_behind(&total), transfers.begin(&budget));
         let pause = pause_of(&connection, &transfers).await;
         assert!(
             pause > READ_PAUSE_CHECK_EVERY && pause < 3 * READ_PAUSE_CHECK_EVERY,

@@ -4,11 +4,12 @@
 //! therefore charges each result when the core returns it, and discards a result that does not fit. The service then waits for a charge
 //! of the size that it has learned, and repeats the read.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::{BudgetPart, Charge};
-use crate::limits::{IDLE_REQUEST_BYTES_MAX, REQUEST_BASE_BYTES};
+use super::{Awaited, BudgetPart, Charge};
+use crate::limits::{BUDGET_RESERVE_BYTES, IDLE_REQUEST_BYTES_MAX, REQUEST_BASE_BYTES};
 use crate::lock::lock;
 
 tokio::task_local! {
@@ -31,9 +32,10 @@ struct Charges {
 
 impl Charges {
     fn results(&mut self) -> &mut Charge {
-        let (budget, caller) = (&self.request.budget, self.request.caller);
+        let budget = &self.request.budget;
+        let holder = self.request.holder.awaiting(Awaited::Nothing);
         self.results
-            .get_or_insert_with(|| budget.empty_charge(BudgetPart::Replies, caller))
+            .get_or_insert_with(|| budget.empty_charge(BudgetPart::Replies, holder))
     }
 
     fn try_cover(&mut self, bytes: usize) -> bool {
@@ -69,6 +71,40 @@ impl RequestMemory {
     /// The memory of the current request, or `None` for the node's own work.
     pub(crate) fn current() -> Option<Arc<RequestMemory>> {
         CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// Moves the request's charge to the share for requests that wait for `awaited`. Returns false if it does not fit now.
+    pub(crate) fn try_set_aside(&self, awaited: Awaited) -> bool {
+        let mut charges = lock(&self.0);
+        let request = &charges.request;
+        // Staying in the reserve takes no lock. Its second half remains for the requests that need only this node.
+        let reserved = &request.budget.requests.reserved;
+        let may_stay =
+            request.is_reserved && reserved.load(Ordering::Relaxed) <= BUDGET_RESERVE_BYTES / 2;
+        if may_stay || request.bytes == 0 || request.holder.is_remote() {
+            return true;
+        }
+        let (budget, holder) = (&request.budget, request.holder.awaiting(awaited));
+        let Some(moved) = budget.try_charge(BudgetPart::Requests, holder, request.bytes) else {
+            return false;
+        };
+        charges.request = moved;
+        true
+    }
+
+    /// Waits until the request's charge can move, after [`RequestMemory::try_set_aside`] has failed. Returns false if it cannot.
+    pub(crate) async fn set_aside(&self, awaited: Awaited, patience: Duration) -> bool {
+        let (budget, holder, bytes) = {
+            let charges = lock(&self.0);
+            let request = &charges.request;
+            let holder = request.holder.awaiting(awaited);
+            (Arc::clone(&request.budget), holder, request.bytes)
+        };
+        let Some(moved) = budget.wait_for_remote(holder, bytes, patience).await else {
+            return false;
+        };
+        lock(&self.0).request = moved;
+        true
     }
 
     /// Starts to charge the results of reads, up to a total of `needed_max`. The handler must be able to do without any of them.

@@ -8,10 +8,11 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::*;
 use crate::access::rules::Rules;
-use crate::driver::{BudgetPart, Caller, plain};
+use crate::driver::{Awaited, BudgetPart, Holder, RequestMemory, plain};
 use crate::http::outgoing::charge_response;
 use crate::limits::{
-    BUDGET_PART_BYTES, BUDGET_UNREAD_BYTES, LIST_BYTES_MAX, LIST_MESSAGE_BYTES, SHORT_PAGE_ROWS,
+    BUDGET_PART_BYTES, BUDGET_REMOTE_BYTES, BUDGET_UNREAD_BYTES, LIST_BYTES_MAX,
+    LIST_MESSAGE_BYTES, SHORT_PAGE_ROWS,
 };
 use crate::service::request::serve::RequestContext;
 use crate::wire;
@@ -114,7 +115,7 @@ async fn credentials_are_checked_before_a_request_is_inspected() {
 #[tokio::test]
 async fn full_budget_rejects_large_requests_and_serves_small_ones() {
     let node = run(ALONE).await;
-    let (budget, other) = (node.service.budget(), Caller::fresh());
+    let (budget, other) = (node.service.budget(), Holder::fresh());
     let held = budget.force(BudgetPart::Requests, other, BUDGET_PART_BYTES);
     // This waiter leaves no room for others, so they are rejected immediately.
     let mut waiter = Box::pin(budget.admit(
@@ -158,10 +159,10 @@ async fn read_whose_result_does_not_fit_waits_and_runs_again() {
     let held = node
         .service
         .budget()
-        .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
+        .force(BudgetPart::Replies, Holder::fresh(), BUDGET_PART_BYTES);
     let mut request = get("profiles", b"large");
     request.options.get_or_insert_default().deadline_ms = 60_000;
-    let memory = node.service.memory_without_body(Caller::fresh());
+    let memory = node.service.memory_without_body(Holder::fresh());
     let served = node.service.serve(
         RequestBody::Get(request),
         RequestContext::alone(&shown, None),
@@ -212,7 +213,7 @@ async fn page_ends_early_if_its_rows_do_not_fit() {
     let _held =
         node.service
             .budget()
-            .force(BudgetPart::Replies, Caller::fresh(), BUDGET_PART_BYTES);
+            .force(BudgetPart::Replies, Holder::fresh(), BUDGET_PART_BYTES);
     let scan = v1::ScanRequest {
         keyspace: "profiles".to_owned(),
         key: "k".into(),
@@ -227,7 +228,7 @@ async fn page_ends_early_if_its_rows_do_not_fit() {
 async fn reply_stays_charged_until_the_server_drops_its_bytes() {
     let (node, shown) = (run(ALONE).await, anybody());
     let response = Response::new(axum::body::Body::from(vec![0_u8; 100_000]));
-    let response = charge_response(response, &node.service, &shown, Caller::fresh(), None);
+    let response = charge_response(response, &node.service, &shown, Holder::fresh(), None);
     let mut chunks = response.into_body().into_data_stream();
     let chunk = futures_util::StreamExt::next(&mut chunks).await;
     drop(chunks);
@@ -250,4 +251,20 @@ async fn concurrent_large_calls_on_one_connection_all_succeed() {
     for result in futures_util::future::join_all(calls).await {
         result.unwrap();
     }
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_other_nodes_leave_memory_for_eventual_requests() {
+    let node = run(ALONE).await;
+    let budget = node.service.budget();
+    let charge = budget.force(BudgetPart::Requests, Holder::fresh(), BUDGET_REMOTE_BYTES);
+    let stuck = RequestMemory::new(charge);
+    assert!(stuck.try_set_aside(Awaited::Regions));
+    let mut strong = large_put();
+    strong.options.get_or_insert_default().level = v1::Level::Strong.into();
+    assert_eq!(
+        outcomes_on_pipe(&node, RequestBody::Put(strong)).await,
+        ["OVERLOADED", "ok"]
+    );
+    node.kv().await.put(large_put()).await.unwrap();
 }

@@ -77,10 +77,10 @@ impl Service {
             );
             refused(Refusal::not_applied(Reason::StoreFailed, message))
         };
-        let (part, caller) = (BudgetPart::Replies, principal.caller);
+        let (part, holder) = (BudgetPart::Replies, principal.holder());
         let charge = self
             .budget()
-            .wait(part, caller, PAGE_CHARGE_BYTES, MEMORY_WAIT_MAX)
+            .wait(part, holder, PAGE_CHARGE_BYTES, MEMORY_WAIT_MAX)
             .await;
         let charge = charge.ok_or_else(|| self.out_of_memory())?;
         let view = self.driver.durable_view().await.map_err(refused)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hansa_consistency::unstable::{self, Request};
 
-use crate::driver::{Budget, BudgetPart, Caller, RequestMemory};
+use crate::driver::{Budget, BudgetPart, Caller, Holder, RequestMemory};
 use crate::failure::Failure;
 use crate::limits::READ_CHARGE_BYTES_MAX;
 use crate::service::Service;
@@ -15,8 +15,8 @@ impl Service {
     }
 
     /// The memory of a request that has no body.
-    pub(crate) fn memory_without_body(&self, caller: Caller) -> Arc<RequestMemory> {
-        RequestMemory::new(self.budget().empty_charge(BudgetPart::Requests, caller))
+    pub(crate) fn memory_without_body(&self, holder: Holder) -> Arc<RequestMemory> {
+        RequestMemory::new(self.budget().empty_charge(BudgetPart::Requests, holder))
     }
 
     /// Counts a rejection by the memory budget, and returns its error.
@@ -32,7 +32,7 @@ impl Service {
         request: Request,
         extract: impl FnOnce(unstable::Reply) -> T,
     ) -> Result<T, Failure> {
-        let memory = self.memory_without_body(Caller::current());
+        let memory = self.memory_without_body(Holder::alone(Caller::current()));
         loop {
             memory.charge_results(READ_CHARGE_BYTES_MAX);
             let read = self.execute(request.clone());

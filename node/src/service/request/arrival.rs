@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt as _};
 use tokio::sync::SemaphorePermit;
 
 use crate::access::Credentials;
-use crate::driver::{Caller, Charge};
+use crate::driver::{Charge, Holder};
 use crate::failure::Failure;
 use crate::limits::{INLINE_PARSE_BYTES_MAX, REQUEST_BASE_BYTES, SMALL_BODY_BYTES_MAX};
 use crate::parsing;
@@ -61,8 +61,8 @@ enum Hold<'a> {
 pub(crate) struct Arrival<'a, E> {
     pub(crate) service: &'a Service,
     pub(crate) shown: &'a Credentials,
-    /// The caller whose share of the budget is charged.
-    pub(crate) caller: Caller,
+    /// The owner of the share that is charged.
+    pub(crate) holder: Holder,
     pub(crate) encoding: E,
     /// The size of the body, if the client has declared it.
     pub(crate) length: Option<usize>,
@@ -109,7 +109,7 @@ impl<'a, E: Encoding> Arrival<'a, E> {
         if declared > SMALL_BODY_BYTES_MAX {
             hold = self.reserve(declared).await?;
         }
-        let _transfer = self.shown.transfers.begin();
+        let _transfer = self.shown.transfers.begin(self.service.budget());
         // The body so far is either in `first` or in `whole`. A small body that arrives in one chunk is never copied.
         let (mut first, mut whole) = (start.clone(), Vec::new());
         while let Some(chunk) = rest.next().await {
@@ -146,7 +146,7 @@ impl<'a, E: Encoding> Arrival<'a, E> {
             let charge = self.charge(Hold::Nothing, estimate, 0).await?;
             return Ok(Hold::Estimate(charge));
         }
-        let charge = service.budget().try_admit(self.caller, estimate);
+        let charge = service.budget().try_admit(self.holder, estimate);
         charge
             .map(Hold::Estimate)
             .or_else(|| service.budget().try_buffer(length).map(Hold::Buffer))
@@ -185,10 +185,10 @@ impl<'a, E: Encoding> Arrival<'a, E> {
             Hold::Nothing => {}
         }
         let budget = self.service.budget();
-        if let Some(charge) = budget.try_admit(self.caller, bytes) {
+        if let Some(charge) = budget.try_admit(self.holder, bytes) {
             return Ok(charge);
         }
-        let charge = Box::pin(budget.admit(self.caller, bytes, received, self.patience)).await;
+        let charge = Box::pin(budget.admit(self.holder, bytes, received, self.patience)).await;
         charge.ok_or_else(|| self.out_of_memory())
     }
 

@@ -8,6 +8,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::command::{Command, ImplicitLevel};
+use crate::driver::Awaited;
 use crate::service::Service;
 use crate::settings::Names;
 use crate::wire;
@@ -37,6 +38,20 @@ impl Description {
 
     pub(super) fn needs_quorum(&self) -> bool {
         matches!(self.level, v1::Level::Strong | v1::Level::Regional)
+    }
+
+    /// The work of other nodes that the request may wait for.
+    pub(super) fn awaited(&self) -> Awaited {
+        let options = self.options.as_ref();
+        let has_token = options.is_some_and(|it| !it.session_token.is_empty());
+        match self.level {
+            _ if options.is_some_and(|it| it.ack_regions > 0) => Awaited::Regions,
+            v1::Level::Strong => Awaited::Regions,
+            v1::Level::Regional => Awaited::LocalQuorum,
+            v1::Level::Session if has_token => Awaited::Replication,
+            v1::Level::Bounded | v1::Level::Sla | v1::Level::Stable => Awaited::Replication,
+            v1::Level::Session | v1::Level::Eventual | v1::Level::Unspecified => Awaited::Nothing,
+        }
     }
 }
 

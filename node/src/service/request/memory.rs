@@ -1,9 +1,10 @@
 //! Applies the memory budget (`driver/budget.rs`) to requests for data, and repeats a read whose results did not fit.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hansa_consistency::unstable::Reason;
+use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use prost::Message as _;
@@ -11,9 +12,9 @@ use prost::Message as _;
 use super::command::Command;
 use super::repeated;
 use super::serve::{Call, spend};
-use crate::driver::RequestMemory;
+use crate::driver::{Awaited, RequestMemory};
 use crate::failure::Failure;
-use crate::limits::{READ_CHARGE_BYTES_MAX, SHORT_PAGE_ROWS};
+use crate::limits::{MEMORY_WAIT_MAX, READ_CHARGE_BYTES_MAX, SHORT_PAGE_ROWS};
 use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::wire;
@@ -73,6 +74,30 @@ impl ChargedRead {
 }
 
 impl Service {
+    /// Waits until a request fits among those that wait for other nodes. The wait takes at most half of the request's time, and counts
+    /// against its deadline. An isolated node does not wait for its requests to other regions, because they would not finish.
+    pub(super) async fn wait_to_set_aside(
+        &self,
+        memory: &RequestMemory,
+        awaited: Awaited,
+        options: &mut Option<v1::RequestOptions>,
+        within: &mut TransportTimeout,
+    ) -> Result<(), Failure> {
+        let deadline_ms = options.as_ref().map_or(0, |it| it.deadline_ms);
+        let (time, began) = (wire::budget(deadline_ms, *within)?, Instant::now());
+        let is_isolated = awaited == Awaited::Regions && !self.driver.status().strong_available;
+        let patience = match is_isolated {
+            true => Duration::ZERO,
+            false => MEMORY_WAIT_MAX.min(time / 2),
+        };
+        if !memory.set_aside(awaited, patience).await {
+            return Err(self.out_of_memory());
+        }
+        within.get_or_insert(time);
+        spend(began.elapsed(), options, within);
+        Ok(())
+    }
+
     /// Waits for the memory that a read needed, and runs the read again. It waits only in the first half of the request's time. After
     /// that, it tries a short page.
     pub(super) async fn repeat_read(

@@ -21,6 +21,7 @@ use super::slow::FinishedRequest;
 use super::{regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
+use crate::driver::{Awaited, RequestMemory};
 use crate::failure::Failure;
 use crate::service::Service;
 use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout, parts};
@@ -125,6 +126,14 @@ impl Service {
             if request.needs_quorum() {
                 self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
                     .await;
+            }
+            let awaited = request.awaited();
+            if awaited != Awaited::Nothing
+                && let Some(memory) = RequestMemory::current()
+                && !memory.try_set_aside(awaited)
+            {
+                let options = repeated::options(&mut body);
+                Box::pin(self.wait_to_set_aside(&memory, awaited, options, &mut within)).await?;
             }
             let read = ChargedRead::begin(command, &body);
             let mut result = self.run_call(&call, body, within).await;

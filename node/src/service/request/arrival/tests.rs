@@ -35,7 +35,7 @@ fn arrival<'a>(
     Arrival {
         service,
         shown,
-        caller: shown.connection,
+        holder: Holder::alone(shown.connection),
         encoding: FixedLists,
         length,
         length_max: LENGTH_MAX,
@@ -94,7 +94,7 @@ async fn waiting_body_is_read_only_if_it_shares_a_window() {
     let (node, shown) = (run(ALONE).await, anybody());
     for (shares_window, unread) in [(true, 0), (false, 2)] {
         let budget = node.service.budget();
-        let held = budget.force(BudgetPart::Requests, Caller::fresh(), BUDGET_PART_BYTES);
+        let held = budget.force(BudgetPart::Requests, Holder::fresh(), BUDGET_PART_BYTES);
         let arrival = Arrival {
             shares_window,
             ..arrival(&node.service, &shown, Some(2 * CHUNK_BYTES))

@@ -19,7 +19,7 @@ impl LocalNode {
 
     /// A charge of no bytes, which can grow within the client's share of a part.
     pub fn empty_charge(&self, client: &Client, part: BudgetPart) -> Charge {
-        self.0.budget().empty_charge(part, client.0.caller)
+        self.0.budget().empty_charge(part, client.0.holder())
     }
 
     /// Runs a read of the client, such as [`LocalNode::get`], and charges its results to the client until it returns. Returns `None`,
@@ -29,7 +29,7 @@ impl LocalNode {
         client: &Client,
         read: BoxFuture<'_, Result<T, Failure>>,
     ) -> Result<Option<T>, Failure> {
-        let memory = self.0.memory_without_body(client.0.caller);
+        let memory = self.0.memory_without_body(client.0.holder());
         memory.charge_results(READ_CHARGE_BYTES_MAX);
         let result = Arc::clone(&memory).scope(read).await;
         match memory.shortfall() {
