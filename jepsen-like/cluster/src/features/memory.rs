@@ -11,6 +11,7 @@
 //! | [`examples`] | The examples of a call, and the node that stores their data |
 //! | [`idle`] | Checks the memory of the idle node, also with many open connections |
 //! | [`native`], [`tables`] | The examples of the native calls and of the DynamoDB operations |
+//! | [`neighbors`] | The cases in which one instance of an application holds memory while another must be served |
 //! | [`probes`] | Combines examples and floods into the requests of a call |
 //! | [`wave`] | Sends a wave, checks its replies, and measures the node |
 
@@ -31,6 +32,7 @@ mod examples;
 mod floods;
 mod idle;
 mod native;
+mod neighbors;
 mod probes;
 mod tables;
 mod wave;
@@ -65,10 +67,41 @@ pub(crate) struct Selection {
     pub(crate) flood_bytes: Option<usize>,
 }
 
-/// Tests the selected calls, and prints a line for each. Returns whether all of them passed.
+impl Selection {
+    fn includes(&self, name: &str) -> bool {
+        self.calls.is_empty() || self.calls.iter().any(|it| name.starts_with(it))
+    }
+}
+
+fn selects_case(prefix: &str) -> bool {
+    neighbors::CASES.iter().any(|it| it.starts_with(prefix))
+}
+
+/// Tests the selected calls and cases, and prints a line for each. Returns whether all of them passed.
 pub(crate) async fn run(options: &Options, selection: &Selection) -> Result<bool> {
+    let mut passed = true;
+    if selection.calls.is_empty() || !selection.calls.iter().all(|it| selects_case(it)) {
+        let mut run = start(options, 1).await?;
+        let tested = test(&mut run.stage, selection).await;
+        passed = stop_cluster(options, run.end_workloads()?.0, tested).await;
+    }
+    let mut cases = neighbors::CASES.to_vec();
+    cases.retain(|it| selection.includes(it));
+    if !cases.is_empty() {
+        let options = Options {
+            folder: options.folder.join("neighbors"),
+            ..options.clone()
+        };
+        let mut run = start(&options, 3).await?;
+        let tested = neighbors::test(&mut run.stage, &cases).await;
+        passed &= stop_cluster(&options, run.end_workloads()?.0, tested).await;
+    }
+    Ok(passed)
+}
+
+async fn start(options: &Options, regions: usize) -> Result<Run> {
     let mut plan = Plan::new(options, "");
-    plan.spec = options.spec(CLUSTER, crate::one_node_per_region(1));
+    plan.spec = options.spec(CLUSTER, crate::one_node_per_region(regions));
     // With one shard, a table's stream has all records in its first shard.
     plan.spec.shards = Some(1);
     let small = keyspace_text(SMALL_KEYSPACE, "register", 1, "");
@@ -76,10 +109,7 @@ pub(crate) async fn run(options: &Options, selection: &Selection) -> Result<bool
     plan.extras.has_dynamodb = true;
     plan.extras.variables = vec![("HANSA_CACHE", CACHE)];
     plan.rules = RULES.to_owned();
-    let mut run = Run::start(options, plan).await?;
-    let tested = test(&mut run.stage, selection).await;
-    let (target, _) = run.end_workloads()?;
-    Ok(stop_cluster(options, target, tested).await)
+    Run::start(options, plan).await
 }
 
 async fn test(stage: &mut Stage, selection: &Selection) -> Result<()> {
@@ -98,12 +128,11 @@ async fn test(stage: &mut Stage, selection: &Selection) -> Result<()> {
     calls.extend(definitions::dynamodb()?);
     for prefix in &selection.calls {
         ensure!(
-            calls.iter().any(|it| it.name.starts_with(prefix)),
-            "no call starts with `{prefix}`: use names such as grpc:Kv.Put, http:kv/put or dynamodb:PutItem"
+            selects_case(prefix) || calls.iter().any(|it| it.name.starts_with(prefix)),
+            "no call starts with `{prefix}`: use names such as grpc:Kv.Put, http:kv/put, dynamodb:PutItem or neighbor:frozen"
         );
     }
-    let is_selected = |call: &Call| selection.calls.iter().any(|it| call.name.starts_with(it));
-    calls.retain(|it| selection.calls.is_empty() || is_selected(it));
+    calls.retain(|it| selection.includes(&it.name));
 
     println!("the bound is {} MiB", BOUND_BYTES >> 20);
     let mut failed = Vec::new();
