@@ -1684,11 +1684,15 @@ pub struct Delivery {
     /// The handle for acknowledging this delivery.
     #[prost(string, tag = "1")]
     pub handle: ::prost::alloc::string::String,
-    /// The attempt number, starting at 1. The count restarts when another node takes over the slice.
+    /// The attempt number, starting at 1.
     #[prost(uint32, tag = "2")]
     pub attempt: u32,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<Change>,
+    /// Whether an earlier delivery of the change timed out. The reply then has no other delivery. Process the
+    /// change while the worker processes no other, so that a crash counts only against the change that caused it.
+    #[prost(bool, tag = "4")]
+    pub alone: bool,
 }
 /// Acknowledgments for up to 1000 changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1714,6 +1718,18 @@ pub struct AckRequest {
     /// changes. If it has replied, its unacknowledged changes are released.
     #[prost(uint64, tag = "7")]
     pub cancel_pull: u64,
+    /// The deliveries that need more time.
+    #[prost(message, repeated, tag = "8")]
+    pub extensions: ::prost::alloc::vec::Vec<Extension>,
+}
+/// A new acknowledgment timeout for a delivery that is still being processed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Extension {
+    #[prost(string, tag = "1")]
+    pub handle: ::prost::alloc::string::String,
+    /// The new timeout in milliseconds from now, from 1000 to 600000. 0 means 30000.
+    #[prost(uint32, tag = "2")]
+    pub answer_ms: u32,
 }
 /// A negative acknowledgment: processing failed, and the change should be delivered again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1737,6 +1753,10 @@ pub struct AckReply {
     /// delivered again.
     #[prost(string, repeated, tag = "2")]
     pub lost: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of extensions that the node has applied. The handles of the others are in `lost`. A node before
+    /// version 0.5.0 ignores extensions, and reports them in neither field.
+    #[prost(uint32, tag = "3")]
+    pub extended: u32,
 }
 /// The value of a row in a dead-letter keyspace. It is stored as JSON.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1872,6 +1892,9 @@ pub struct ConsumerSlice {
     /// The error that prevents reading or writing dead letters or parked changes, or empty if there is none.
     #[prost(string, tag = "5")]
     pub trouble: ::prost::alloc::string::String,
+    /// The total number of deliveries that were not acknowledged in time.
+    #[prost(uint64, tag = "6")]
+    pub late: u64,
 }
 /// A request to count the elements that two sets have in common. The sets are in one set keyspace, and each is
 /// identified by a partition key with an empty sort key.
