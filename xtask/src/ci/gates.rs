@@ -273,7 +273,8 @@ const BAD_DAY_FEATURES: [&str; 4] = [
     "table-stream,table-read,strong-in-session",
 ];
 /// A commit runs the memory test for one of these groups of calls, which need little stored data.
-const MEMORY_CALLS: [&str; 4] = [
+const MEMORY_CALLS: [&str; 5] = [
+    "neighbor:frozen,neighbor:isolated",
     "grpc:Kv.Get,grpc:Kv.Put",
     "grpc:Kv.Atomic,grpc:Kv.Scan",
     "http:kv/update,http:admin/conflicts",
