@@ -548,6 +548,13 @@ pub const CONSUMER_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::fr
 /// The minimum, default and maximum time in which a client must acknowledge a change, in milliseconds.
 pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
 
+/// How long a node without pulls waits for the acknowledgment of a delivery that has timed out. This bounds the time for which it keeps
+/// reading changes for a worker that has crashed.
+pub(crate) const CONSUMER_LATE_MAX: Duration = Duration::from_secs(600);
+
+/// The most changes of one slice whose tries are saved with its position. This exceeds a default pull, and takes about 3 KiB.
+pub(crate) const CONSUMER_TRIES_SAVED_MAX: usize = 128;
+
 /// The longest time for which a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its
 /// progress. A member whose saves are fast takes a shorter lease.
 pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);

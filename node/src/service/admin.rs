@@ -142,7 +142,7 @@ impl Service {
             index_warnings: [self.index_warnings(), self.unique_warnings()].concat(),
             table_warnings: names.table_warnings(self.table_keyspaces().iter().map(String::as_str)),
             omission_warnings: names.omission_warnings(),
-            restore_warnings: [self.restore_warnings(), self.backlog_warnings()].concat(),
+            restore_warnings: [self.restore_warnings(), self.consumer_warnings()].concat(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
             damage: self.damage(&status),

@@ -23,8 +23,8 @@ use super::Service;
 pub(super) struct StreamState {
     changes: ChangeStreams,
     members: Members,
-    /// The warnings about consumers that may have skipped a backlog, as of the last time that the node read all consumers.
-    backlog_warnings: Mutex<Vec<String>>,
+    /// The warnings about consumers, as of the last time that the node read all consumers.
+    consumer_warnings: Mutex<Vec<String>>,
 }
 
 impl Service {

@@ -14,11 +14,13 @@
 //! 5. `consumers/dead_letters.rs`: storage of changes that have used up their attempts.
 //! 6. `consumers/parked.rs`: storage of failing changes that are still being retried.
 //! 7. `consumers/replaced.rs`: the warning about a consumer that a worker has created again after a restore.
+//! 8. `consumers/purged.rs`: consumers whose keyspace was dropped or purged.
 
 mod dead_letters;
 mod member;
 mod parked;
 mod pull;
+mod purged;
 mod replaced;
 mod state;
 
@@ -48,6 +50,7 @@ use crate::limits::{
     CONSUMER_NAME_BYTES_MAX, CONSUMER_SLICES, CONSUMER_SLICES_MAX, CONSUMER_TRIES, CONSUMERS_MAX,
     CONSUMERS_WATCHED_EVERY,
 };
+use crate::lock::lock;
 use crate::service::Service;
 use crate::service::kv::TransportTimeout;
 use crate::service::kv::parts;
@@ -94,7 +97,7 @@ impl Service {
     }
 
     /// Creates a consumer. Repeating the definition of an existing consumer changes nothing, and requires only the permission to
-    /// pull.
+    /// pull. A consumer whose keyspace was purged counts as missing.
     async fn create(
         self: &Arc<Service>,
         principal: &Principal,
@@ -108,14 +111,16 @@ impl Service {
             true => Ok(found),
             false => Err(Failure::consumer_exists()),
         };
+        let mut is_new_name = true;
         // A consumer that the caller may not see gives the same error as a missing consumer.
-        if let Some((found, _)) = self.consumer(name, deadline).await?
-            && self.shows_consumer(principal, &found.spec)
-        {
-            return same(found);
+        if let Some((found, _)) = self.consumer(name, deadline).await? {
+            if !self.is_obsolete(&found) && self.shows_consumer(principal, &found.spec) {
+                return same(found);
+            }
+            is_new_name = false;
         }
         self.permit(principal, Need::to(Verb::Operate))?;
-        if self.all_consumers(deadline).await?.len() >= CONSUMERS_MAX {
+        if is_new_name && self.all_consumers(deadline).await?.len() >= CONSUMERS_MAX {
             let message = format!(
                 "the cluster already has the maximum of {CONSUMERS_MAX} consumers; delete a \
                  consumer first"
@@ -134,14 +139,35 @@ impl Service {
         if matches!(from, None | Some(v1::consumers_request::From::Rows(false))) {
             new.replaced_lost_ms = self.time_if_recently_restored(source);
         }
-        let write = self.store_consumer(name, Expect::Absent, Some(&new), deadline);
+        let write = self.insert_consumer(name, &new, deadline);
         match self
             .recorded(principal, "create_consumer", None, name.to_owned(), write)
             .await?
         {
-            true => Ok(new),
-            false => same(self.known_consumer(name, deadline).await?),
+            None => Ok(new),
+            Some(found) => same(found),
         }
+    }
+
+    /// Stores a new consumer, unless another one has its name and is not obsolete. Returns that other consumer.
+    async fn insert_consumer(
+        &self,
+        name: &str,
+        new: &Stored,
+        deadline: Duration,
+    ) -> Result<Option<Stored>, Failure> {
+        let mut expect = Expect::Absent;
+        while !self
+            .store_consumer(name, expect, Some(new), deadline)
+            .await?
+        {
+            expect = match self.consumer(name, deadline).await? {
+                Some((found, _)) if !self.is_obsolete(&found) => return Ok(Some(found)),
+                Some((_, expect)) => expect,
+                None => Expect::Absent,
+            };
+        }
+        Ok(None)
     }
 
     /// Whether the caller may learn that a consumer exists, which requires the permission to list consumers or to scan its keys.
@@ -405,7 +431,11 @@ impl Service {
     pub(crate) async fn survey_consumers(&self) -> Result<(), Failure> {
         let deadline = self.after(CONSUMERS_WATCHED_EVERY);
         let all = self.all_consumers(deadline).await?;
-        self.update_backlog_warnings(&all);
+        let warnings = all.iter().filter_map(|(name, stored)| {
+            let dropped = self.dropped_keyspace_warning(name, stored);
+            dropped.or_else(|| self.backlog_warning(name, stored))
+        });
+        *lock(&self.streams.consumer_warnings) = warnings.collect();
         let now_ms = self.driver.now().wall_ms;
         let measured = |(name, stored): (String, Stored)| {
             let position_lag_ms = stored.position_lag_ms(now_ms);
@@ -414,6 +444,11 @@ impl Service {
         let all: Vec<_> = all.into_iter().map(measured).collect();
         self.metrics.streams.consumers(&all);
         Ok(())
+    }
+
+    /// A warning with advice for each consumer that has lost a keyspace or may have skipped a backlog.
+    pub(in crate::service) fn consumer_warnings(&self) -> Vec<String> {
+        lock(&self.streams.consumer_warnings).clone()
     }
 }
 
@@ -445,6 +480,7 @@ fn described(name: String, stored: Stored, now_ms: u64) -> v1::ConsumerStatus {
         lag_ms: stored.lag_ms(it, now_ms),
         failing: it.progress.failing,
         dead: it.progress.dead,
+        late: it.progress.late,
         trouble: it.progress.trouble.clone(),
     };
     let slices = stored.slices.iter().map(slice).collect();

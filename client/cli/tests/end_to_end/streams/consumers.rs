@@ -433,3 +433,126 @@ fn consumer_gives_the_changes_of_an_abandoned_pull_to_another_worker() {
         assert_eq!(take(&mut other, 1).await[0].attempt, 1);
     });
 }
+
+/// A worker whose deliveries time out after one second.
+fn hasty_worker(client: &Client) -> Consumer {
+    let worker = client.consumer("orders", "mails");
+    worker.answer_within(Duration::from_secs(1))
+}
+
+/// Pulls until there are `count` deliveries, and acknowledges none.
+async fn hold(worker: &mut Consumer, count: usize) -> Vec<Delivery> {
+    let (begun, mut held) = (Instant::now(), Vec::new());
+    while held.len() < count {
+        assert!(begun.elapsed() < PATIENCE, "{} of {count}", held.len());
+        held.extend(worker.pull(1000, WAIT).await.unwrap());
+    }
+    held
+}
+
+/// Waits until no node has a lease on the first consumer.
+async fn until_idle(client: &Client) {
+    let (begun, mut polls) = (Instant::now(), tokio::time::interval(WAIT));
+    while saved(client).await.0 > 0 {
+        assert!(begun.elapsed() < PATIENCE);
+        polls.tick().await;
+    }
+}
+
+#[test]
+fn consumer_accepts_a_late_acknowledgment_after_pulls_have_stopped() {
+    let cluster = Cluster::start(ALONE);
+    run(
+        &cluster,
+        "consumer create mails orders --slices 1 --dead-letters dead --tries 1",
+    );
+    run(&cluster, "kv put orders ada 1");
+    let client = cluster.client(0);
+    let mut worker = hasty_worker(&client);
+    cluster.runtime.block_on(async {
+        let first = hold(&mut worker, 1).await.remove(0);
+        until_idle(&client).await;
+        let lost = worker.ack(vec![first.handle], Vec::new()).await.unwrap();
+        assert!(lost.is_empty());
+        client.put("orders", "ada", "2").await.unwrap();
+        let mut worker = client.consumer("orders", "mails");
+        assert_eq!(text(&take(&mut worker, 1).await[0]).1, "2");
+    });
+    let slice = &cluster.json(&["consumer", "list"])["consumers"][0]["slices"][0];
+    assert_eq!([&slice["late"], &slice["dead"]], [1, 0]);
+}
+
+#[test]
+fn consumer_makes_a_dead_letter_of_a_change_that_crashes_a_worker_on_each_node() {
+    let cluster = Cluster::start(SHAPE);
+    run(
+        &cluster,
+        "consumer create mails orders --slices 1 --dead-letters dead --tries 2",
+    );
+    let clients = [0, 1, 2].map(|it| cluster.client(it));
+    cluster.runtime.block_on(async {
+        for key in ["ada", "crash", "bob"] {
+            clients[0].put("orders", key, "1").await.unwrap();
+        }
+        let (mut done, mut attempts) = (BTreeSet::new(), Vec::new());
+        for client in &clients {
+            let (mut worker, begun) = (hasty_worker(client), Instant::now());
+            // The worker crashes when it gets that change, and acknowledges nothing of its last pull.
+            loop {
+                assert!(begun.elapsed() < PATIENCE, "{attempts:?}");
+                let pulled = worker.pull(1000, WAIT).await.unwrap();
+                if let Some(crash) = pulled.iter().find(|it| text(it).0 == "crash") {
+                    assert!(crash.attempt == 1 || pulled.len() == 1);
+                    attempts.push(crash.attempt);
+                    break;
+                }
+                done.extend(pulled.iter().map(|it| text(it).0));
+                let handles = pulled.into_iter().map(|it| it.handle).collect();
+                worker.ack(handles, Vec::new()).await.unwrap();
+            }
+        }
+        assert_eq!(attempts, [1, 2, 3]);
+        let (mut worker, begun) = (clients[0].consumer("orders", "mails"), Instant::now());
+        while done.len() < 2 || saved(&clients[0]).await.1 == 0 {
+            assert!(begun.elapsed() < PATIENCE, "{done:?}");
+            let taken = work(&mut worker, |_| true).await;
+            done.extend(taken.iter().map(|it| text(it).0));
+        }
+        assert_eq!(Vec::from_iter(done), ["ada", "bob"]);
+    });
+    let letter = cluster.json(&["kv", "scan", "dead", "mails"]);
+    let letter: Json = serde_json::from_str(letter["value"].as_str().unwrap()).unwrap();
+    assert_eq!(letter["change"]["key"], "crash");
+}
+
+#[test]
+fn consumer_of_a_purged_keyspace_is_reported_until_it_is_created_again() {
+    let cluster = Cluster::start(ALONE);
+    let create_keyspace = "keyspace create jobs --type register";
+    let until_check_says = |wanted: &str, is_said: bool| {
+        let begun = Instant::now();
+        loop {
+            let output = cluster.hansa(&["check"]).stdout;
+            let said = String::from_utf8(output).unwrap();
+            if said.contains(wanted) == is_said {
+                return;
+            }
+            assert!(begun.elapsed() < PATIENCE, "{said}");
+        }
+    };
+    run(&cluster, create_keyspace);
+    run(&cluster, "consumer create mailer jobs");
+    run(&cluster, "keyspace drop jobs --purge");
+    until_check_says("hansa consumer delete mailer", true);
+    run(&cluster, create_keyspace);
+    until_check_says("hansa consumer rewind mailer", true);
+
+    run(&cluster, "consumer create mailer jobs");
+    run(&cluster, "kv put jobs ada 1");
+    // The new consumer has a valid position, which a repeated definition keeps.
+    run(&cluster, "consumer create mailer jobs");
+    let mut worker = cluster.client(0).consumer("jobs", "mailer");
+    let taken = cluster.runtime.block_on(take(&mut worker, 1));
+    assert_eq!(text(&taken[0]).0, "ada");
+    until_check_says("mailer", false);
+}

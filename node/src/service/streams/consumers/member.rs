@@ -42,6 +42,15 @@ pub(crate) struct Members {
     has_new: Notify,
 }
 
+/// The effect of a save on a member's lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum LeaseStep {
+    Renew,
+    /// The lease ends, so any node with pulls takes the slices. Until then, the member keeps its windows for late acknowledgements.
+    Suspend,
+    Leave,
+}
+
 /// The state of one member. Times are on the monotonic clock.
 #[derive(Default)]
 pub(super) struct MemberState {
@@ -64,6 +73,9 @@ pub(super) struct MemberState {
     pub(super) last_call_at: Duration,
     /// Maps the ID of each open pull to its latest attempt, because a retried pull keeps its ID. Canceled pulls are removed.
     pub(super) waiting: HashMap<u64, u64>,
+    /// The number of lone deliveries that go before the next batch. It starts at the size of the last batch, so that neither kind of
+    /// change starves the other.
+    pub(super) lone_turns: usize,
     /// A session context that covers all changes read so far.
     pub(super) seen: Context,
     /// Set when the membership has ended. Waiting pulls return an `Err` to their workers, and start a new member after an `Ok`.
@@ -212,17 +224,17 @@ impl Service {
         member.send_modify(|it| it.lease_until = Duration::ZERO);
         // Save the progress and leave, unless no quorum is reachable. If that is skipped or fails, the lease simply expires.
         if !matches!(&outcome, Err(it) if it.has_reason(Reason::QuorumUnreachable)) {
-            let _ = self.save(name, member, run, false).await;
+            let _ = self.save(name, member, run, LeaseStep::Leave).await;
         }
         outcome
     }
 
     /// Saves progress and renews the lease. Returns when workers have stopped pulling or the consumer is rewound.
     async fn maintain_lease(&self, name: &str, member: &Member, run: u64) -> Result<(), Failure> {
-        let mut pause = CONSUMER_SAVED_EVERY;
+        let (mut pause, mut step) = (CONSUMER_SAVED_EVERY, LeaseStep::Renew);
         loop {
             let began = self.driver.monotonic();
-            let saved = self.save(name, member, run, true).await;
+            let saved = self.save(name, member, run, step).await;
             let took = self.driver.monotonic().saturating_sub(began);
             member.send_if_modified(|state| {
                 state.save_time.record(took);
@@ -240,10 +252,15 @@ impl Service {
             }
             sleep(pause.mul_f64(0.75 + rand::random::<f64>() / 4.0)).await;
             let now = self.driver.monotonic();
-            member.send_if_modified(|state| state.expire(now));
-            let state = member.borrow();
-            let is_out = state.windows.values().any(Window::is_out);
-            if state.pulls == 0 && !is_out && now > state.last_call_at + CONSUMER_RENEWED_EVERY {
+            member.send_if_modified(|state| {
+                let any_late = state.expire(now);
+                step = state.next_lease_step(now);
+                if step != LeaseStep::Renew {
+                    state.lease_until = Duration::ZERO;
+                }
+                any_late
+            });
+            if step == LeaseStep::Leave {
                 return Ok(());
             }
         }
@@ -263,14 +280,13 @@ impl Service {
         self.driver.monotonic() >= end
     }
 
-    /// Saves the progress, and either renews the lease or leaves. Returns the pause before the next save, or `None` if the consumer was
-    /// rewound or deleted.
+    /// Saves the progress, and updates the lease. Returns the pause before the next save, or `None` if the consumer was rewound or deleted.
     async fn save(
         &self,
         name: &str,
         member: &Member,
         run: u64,
-        stays: bool,
+        step: LeaseStep,
     ) -> Result<Option<Duration>, Failure> {
         let (me, deadline) = (self.names().node_name(self.node).to_owned(), self.soon());
         let (began, save_time) = (self.driver.monotonic(), member.borrow().save_time);
@@ -296,12 +312,15 @@ impl Service {
                     std::mem::take(&mut state.is_busy) || is_old || state.lease_until.is_zero();
                 state.windows.len() < count
             });
-            match stays {
-                true => stored.renew(&me, now.wall_ms),
-                false => stored.leave(&me),
+            match step {
+                LeaseStep::Renew => stored.renew(&me, now.wall_ms),
+                LeaseStep::Suspend => stored.shorten_lease(&me, Duration::ZERO),
+                LeaseStep::Leave => stored.leave(&me),
             }
             let lease = save_time.lease(stored.members(), now.monotonic.saturating_sub(began));
-            stored.shorten_lease(&me, lease);
+            if step == LeaseStep::Renew {
+                stored.shorten_lease(&me, lease);
+            }
             is_due |= stored.held_by(&me) != before.held_by(&me);
             if is_due && stored != before {
                 let write = self.store_consumer(name, expect, Some(&stored), deadline);
@@ -312,7 +331,7 @@ impl Service {
             }
             member.send_modify(|state| {
                 state.hold(&me, &stored);
-                if is_due && stays {
+                if is_due && step == LeaseStep::Renew {
                     // Shorten the local lease by a margin, so that this node stops delivering before other nodes consider the lease
                     // expired. This holds unless the clock skew exceeds the margin.
                     let lease = lease - CONSUMER_SAVED_EVERY;
@@ -405,7 +424,18 @@ impl MemberState {
         prefixes.cover(self.spec.as_ref().map_or(&b""[..], |it| &it.key_prefix[..]))
     }
 
-    /// Fails the deliveries that were not acknowledged in time. Returns whether there were any.
+    fn next_lease_step(&self, now: Duration) -> LeaseStep {
+        let is_out = self.windows.values().any(Window::is_out);
+        if self.pulls > 0 || is_out || now <= self.last_call_at + CONSUMER_RENEWED_EVERY {
+            LeaseStep::Renew
+        } else if self.windows.values().any(|it| it.expects_late_answer(now)) {
+            LeaseStep::Suspend
+        } else {
+            LeaseStep::Leave
+        }
+    }
+
+    /// Marks the deliveries that were not acknowledged in time. Returns whether there were any.
     pub(super) fn expire(&mut self, now: Duration) -> bool {
         let windows = self.windows.values_mut();
         windows.fold(false, |any, it| it.expire(now) | any)

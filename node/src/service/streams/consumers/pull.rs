@@ -298,7 +298,8 @@ impl Service {
     ) -> Result<v1::AckReply, Failure> {
         self.target(&request.keyspace)?;
         super::row(&request.consumer)?;
-        if request.done.len() + request.failed.len() + request.released.len() > CONSUMER_OPEN_MAX {
+        let answered = request.done.len() + request.failed.len() + request.released.len();
+        if answered + request.extensions.len() > CONSUMER_OPEN_MAX {
             let message = format!(
                 "the request has more than {CONSUMER_OPEN_MAX} handles; split it into several \
                  requests"
@@ -318,13 +319,24 @@ impl Service {
         let released = released.collect::<Result<Vec<_>, ()>>();
         let released = released.map_err(|()| invalid_handle("released"))?;
         let now = self.driver.monotonic();
+        let mut extensions = Vec::new();
+        for it in &request.extensions {
+            let handle = it.handle.parse::<Handle>();
+            let handle = handle.map_err(|()| invalid_handle("extensions"))?;
+            let ms = bounded("extensions.answer_ms", it.answer_ms, CONSUMER_ANSWER_MS)?;
+            extensions.push((handle, now + Duration::from_millis(ms.into())));
+        }
         let name = (request.keyspace.clone(), request.consumer.clone());
         let running = self.streams.members.known(&name);
         if let Some(member) = running.filter(|it| it.borrow().is_within(prefixes)) {
             member.send_modify(|state| {
                 (state.is_busy, state.last_call_at) = (true, now);
+                extensions.retain(|(handle, until)| {
+                    let window = state.window_of(*handle);
+                    !window.is_some_and(|it| it.extend(*handle, *until))
+                });
                 answers.retain(|(handle, failed)| {
-                    let window = state.windows.values_mut().find(|it| it.id == handle.window);
+                    let window = state.window_of(*handle);
                     !window.is_some_and(|it| it.answer(*handle, now, *failed))
                 });
                 state.release(&released);
@@ -333,9 +345,12 @@ impl Service {
                 }
             });
         }
+        let lost = answers.iter().map(|it| it.0);
+        let lost = lost.chain(extensions.iter().map(|it| it.0));
         Ok(v1::AckReply {
             header: Some(self.own_header(v1::Level::Eventual, &Context::new(), None)),
-            lost: answers.iter().map(|it| it.0.to_string()).collect(),
+            lost: lost.map(|it| it.to_string()).collect(),
+            extended: (request.extensions.len() - extensions.len()) as u32,
         })
     }
 }
@@ -357,9 +372,13 @@ impl MemberState {
         }
     }
 
+    fn window_of(&mut self, handle: Handle) -> Option<&mut Window> {
+        self.windows.values_mut().find(|it| it.id == handle.window)
+    }
+
     fn release(&mut self, handles: &[Handle]) {
         for handle in handles {
-            if let Some(window) = self.windows.values_mut().find(|it| it.id == handle.window) {
+            if let Some(window) = self.window_of(*handle) {
                 window.release(*handle);
             }
         }
@@ -373,12 +392,38 @@ impl MemberState {
         }
     }
 
-    /// Takes the oldest change of each key, oldest first across all slices, so that no key starves. Later changes of those
-    /// keys fill the remaining capacity.
+    /// Takes either one change that must be delivered alone, or a batch of other changes.
     fn hand_out(&mut self, now: Duration, wanted: &PullOptions) -> Vec<v1::Delivery> {
         if now >= self.lease_until {
             return Vec::new();
         }
+        if self.lone_turns == 0 {
+            let batch = self.hand_out_batch(now, wanted);
+            if !batch.is_empty() {
+                return batch;
+            }
+        }
+        match self.hand_out_alone(now, wanted) {
+            Some(delivery) => vec![delivery],
+            None if self.lone_turns == 0 => Vec::new(),
+            None => self.hand_out_batch(now, wanted),
+        }
+    }
+
+    fn hand_out_alone(&mut self, now: Duration, wanted: &PullOptions) -> Option<v1::Delivery> {
+        let due = self.windows.iter().filter_map(|(slice, window)| {
+            let (number, change) = window.due_alone(now).next()?;
+            Some((change.hlc, *slice, number))
+        });
+        let (_, slice, number) = due.min()?;
+        self.lone_turns = self.lone_turns.saturating_sub(1);
+        let window = self.windows.get_mut(&slice)?;
+        window.hand_out(number, wanted.id, now + wanted.answer)
+    }
+
+    /// Takes the oldest change of each key, oldest first across all slices, so that no key starves. Later changes of those
+    /// keys fill the remaining capacity.
+    fn hand_out_batch(&mut self, now: Duration, wanted: &PullOptions) -> Vec<v1::Delivery> {
         let mut due = Vec::new();
         for (slice, window) in &self.windows {
             let oldest = window.due(now).take(wanted.most);
@@ -413,6 +458,52 @@ impl MemberState {
                 deliveries.extend(window.hand_out(number, wanted.id, until));
             }
         }
+        self.lone_turns = deliveries.len();
         deliveries
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::streams::consumers::state::{ResumePoint, Stored};
+
+    #[test]
+    fn lone_deliveries_and_batches_get_equal_shares() {
+        let spec = Spec {
+            slices: 1,
+            ..Spec::default()
+        };
+        let mut stored = Stored::new(spec, &ResumePoint::Time(0), 1, 0);
+        let mut window = Window::new(7, stored.slices.remove(0).progress, None);
+        let change = |key: u8| v1::Change {
+            key: vec![key].into(),
+            ..v1::Change::default()
+        };
+        let page = v1::ChangesReply {
+            changes: (0..9).map(change).collect(),
+            ..v1::ChangesReply::default()
+        };
+        window.add_page(page, None);
+        for number in 1..=5 {
+            window.hand_out(number, 0, Duration::ZERO);
+        }
+        assert!(window.expire(Duration::ZERO));
+        let mut state = MemberState::default();
+        state.lease_until = Duration::MAX;
+        state.windows.insert(0, window);
+        let wanted = PullOptions {
+            id: 0,
+            most: 2,
+            most_per_key: 1,
+            answer: Duration::from_secs(1),
+            waits_until: Duration::ZERO,
+            deadline: Duration::ZERO,
+        };
+        let pulls = [(); 8].map(|()| state.hand_out(Duration::ZERO, &wanted));
+        assert_eq!(pulls.each_ref().map(Vec::len), [2, 1, 1, 2, 1, 1, 1, 0]);
+        for pull in &pulls {
+            assert!(pull.iter().all(|it| it.alone == (pull.len() == 1)));
+        }
     }
 }

@@ -8,7 +8,6 @@ use hansa_consistency::key::KeyspaceId;
 
 use super::state::Stored;
 use crate::limits::CONSUMERS_RETURN_WITHIN;
-use crate::lock::lock;
 use crate::service::Service;
 
 fn is_recent(ms: u64, now_ms: u64) -> bool {
@@ -25,25 +24,14 @@ impl Service {
             .then_some(now_ms)
     }
 
-    pub(super) fn update_backlog_warnings(&self, consumers: &[(String, Stored)]) {
-        let (now_ms, mut warnings) = (self.hlc().ms(), Vec::new());
-        for (name, stored) in consumers {
-            if stored
-                .replaced_lost_ms
-                .is_some_and(|it| is_recent(it, now_ms))
-            {
-                warnings.push(format!(
-                    "consumer {name} was created after the restore of keyspace {}, so it skips the changes that a consumer of the lost \
-                     cluster had not delivered; run `hansa consumer rewind {name} --to rows` to deliver the existing rows",
-                    stored.spec.keyspace
-                ));
-            }
-        }
-        *lock(&self.streams.backlog_warnings) = warnings;
-    }
-
-    /// A warning with advice for each consumer that may have skipped a backlog.
-    pub(in crate::service) fn backlog_warnings(&self) -> Vec<String> {
-        lock(&self.streams.backlog_warnings).clone()
+    /// A warning with advice, if the consumer may have skipped a backlog.
+    pub(super) fn backlog_warning(&self, name: &str, stored: &Stored) -> Option<String> {
+        is_recent(stored.replaced_lost_ms?, self.hlc().ms()).then(|| {
+            format!(
+                "consumer {name} was created after the restore of keyspace {}, so it skips the changes that a consumer of the lost \
+                 cluster had not delivered; run `hansa consumer rewind {name} --to rows` to deliver the existing rows",
+                stored.spec.keyspace
+            )
+        })
     }
 }

@@ -31,4 +31,4 @@ mod window;
 pub(crate) use lease::{IDLE_RENEWAL_AFTER, SaveTime, pause_between_saves};
 pub(crate) use parked::{Manifest, Parked, Usage};
 pub(crate) use stored::{Progress, ResumePoint, Slice, Spec, Stored};
-pub(crate) use window::{DeadLetterWrite, Handle, Parking, Window};
+pub(crate) use window::{DeadLetterWrite, Handle, Parking, SavedTries, Window};

@@ -12,7 +12,7 @@ use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 use serde::{Deserialize, Serialize};
 
-use super::Parked;
+use super::{Parked, SavedTries};
 use crate::limits::CONSUMER_LEASE;
 
 const FORMAT: u32 = 1;
@@ -70,6 +70,13 @@ pub(crate) struct Progress {
     /// The number of the last snapshot that the slice's holder wrote or tried to write.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) parked_sequence: u64,
+    /// The total number of deliveries that were not acknowledged in time. Versions before 0.5.0 drop this field and the next when they
+    /// save, which only restarts the counts.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) late: u64,
+    /// The tries of the changes that are failing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tries: Vec<SavedTries>,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -150,6 +157,8 @@ impl Stored {
                 trouble: String::new(),
                 parked: None,
                 parked_sequence: 0,
+                late: 0,
+                tries: Vec::new(),
             },
         };
         let mut stored = Stored {
@@ -188,6 +197,7 @@ impl Stored {
         (self.run, self.replaced_lost_ms) = (run, None);
         for Slice { progress, .. } in &mut self.slices {
             (progress.place, progress.failing, progress.parked) = (place.clone(), 0, None);
+            progress.tries.clear();
             progress.done_ms = match place {
                 ResumePoint::Time(ms) => *ms,
                 ResumePoint::Cursor(_) => now_ms,
@@ -281,7 +291,7 @@ impl Stored {
             .for_each(|it| it.holder = Some(member.to_owned()));
     }
 
-    /// Shortens the lease that a member has just renewed.
+    /// Shortens the lease of a member. After a lease has ended, the member keeps its slices until another node renews its own lease.
     pub(crate) fn shorten_lease(&mut self, member: &str, lease: Duration) {
         if self.members.contains_key(member) && lease < CONSUMER_LEASE {
             self.leases
@@ -337,6 +347,7 @@ mod tests {
                 slice.holder = random.random::<bool>().then(|| text.clone());
                 slice.progress.failing = random.random();
                 slice.progress.dead = random.random();
+                slice.progress.late = random.random();
                 slice.progress.retried = random.random();
                 slice.progress.trouble.clone_from(&text);
                 slice.progress.parked_sequence = random.random_range(0..3);

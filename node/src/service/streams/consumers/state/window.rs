@@ -5,14 +5,17 @@
 //! The delivery of a partition key always starts with its oldest change. A key's changes therefore stay in order across
 //! failures, and a failing key does not block other keys. All times are on the monotonic clock.
 //!
-//! Read this file first, then `window/retries.rs` for acknowledgements and retries, `window/followers.rs` for delivering
-//! several changes of a key at once, and `window/parking.rs` for moving the cursor past failing keys.
+//! Read this file first, then `window/retries.rs` for acknowledgements and retries, `window/deadlines.rs` for timeouts, `window/tries.rs`
+//! for counting tries across holders, `window/followers.rs` for delivering several changes of a key at once, and `window/parking.rs` for
+//! moving the cursor past failing keys.
 
+mod deadlines;
 mod followers;
 mod parking;
 mod retries;
+mod tries;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -25,6 +28,7 @@ use prost::Message as _;
 
 use self::followers::Follower;
 pub(crate) use self::parking::Parking;
+pub(crate) use self::tries::SavedTries;
 use super::{Progress, ResumePoint};
 use crate::limits::{CONSUMER_OPEN_BYTES, CONSUMER_OPEN_MAX};
 use crate::mutant::{DiskMutant, DiskRules};
@@ -69,6 +73,8 @@ enum DeliveryState {
     Due(Duration),
     /// The change was delivered, and must be acknowledged by this time.
     Out(Duration),
+    /// The delivery timed out at this time, and its worker has not answered since. The change can be delivered again.
+    Late(Duration),
     /// The change failed for this reason, and waits for its dead letter to be written.
     Dead(String),
     /// The change came from a dead letter and is done. It waits for that dead letter to be deleted.
@@ -90,8 +96,10 @@ enum ChangeOrigin {
 struct OpenChange {
     change: v1::Change,
     source: ChangeOrigin,
-    /// The number of deliveries that count as tries, which excludes released deliveries.
+    /// The number of deliveries, without those that were released or recalled.
     attempt: u32,
+    /// Whether one of the attempts does not count as a try, because it timed out and was not delivered alone.
+    has_free_try: bool,
     /// The number of all deliveries.
     delivery: u32,
     /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
@@ -122,8 +130,13 @@ pub(crate) struct Window {
     keys: HashMap<Bytes, VecDeque<u64>>,
     /// The state of the oldest change of each key.
     turns: BTreeMap<u64, DeliveryState>,
-    /// The progress that the slice would have if all changes read so far were done.
+    /// The changes that are delivered alone, because an earlier delivery timed out.
+    lone: BTreeSet<u64>,
+    /// The progress that the slice would have if all changes read so far were done. Its tries belong to changes that an earlier holder
+    /// delivered, and that this window has not read yet.
     pub(crate) read: Progress,
+    /// Whether the window has reached the end of the stream once. The remaining tries in `read` are then no longer saved.
+    has_caught_up: bool,
     /// Set if the member holds more than its share of the slices and must give up this one. The window then delivers no more changes.
     pub(crate) is_surplus: bool,
     /// Whether the window contains the changes that an earlier holder of the slice parked.
@@ -146,6 +159,8 @@ impl Window {
             bytes: 0,
             keys: HashMap::new(),
             turns: BTreeMap::new(),
+            lone: BTreeSet::new(),
+            has_caught_up: false,
             is_restored: saved.parked.is_none(),
             stopped_at: None,
             parking_trouble: String::new(),
@@ -177,6 +192,7 @@ impl Window {
             );
         }
         self.read.done_ms = whole_ms.unwrap_or(self.read.done_ms);
+        self.has_caught_up |= whole_ms.is_some();
     }
 
     /// Adds a dead letter for redelivery.
@@ -202,18 +218,33 @@ impl Window {
             change,
             source,
             attempt: 0,
+            has_free_try: false,
             delivery: 0,
             pull: 0,
             follower: None,
         };
         self.open.insert(self.numbered, open);
+        self.inherit_tries(self.numbered);
     }
 
-    /// The changes that can be delivered now, oldest first, with their numbers.
+    /// The changes that can be delivered now in a batch, oldest first, with their numbers.
     pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
-        let turns = self.turns.iter().filter(|_| !self.is_surplus);
-        let due = turns.filter(move |it| matches!(it.1, DeliveryState::Due(at) if *at <= now));
+        let turns = self.turns.iter();
+        let due = turns.filter(move |it| self.is_due(it.1, now) && !self.lone.contains(it.0));
         due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
+    }
+
+    /// The changes that can be delivered now but only alone, oldest first, with their numbers.
+    pub(crate) fn due_alone(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
+        self.lone.iter().filter_map(move |number| {
+            let (turn, open) = (self.turns.get(number)?, self.open.get(number)?);
+            self.is_due(turn, now).then_some((*number, &open.change))
+        })
+    }
+
+    fn is_due(&self, turn: &DeliveryState, now: Duration) -> bool {
+        !self.is_surplus
+            && matches!(turn, DeliveryState::Due(at) | DeliveryState::Late(at) if *at <= now)
     }
 
     /// Delivers a change to the pull with the ID `pull`. The change must be acknowledged by `until`.
@@ -225,6 +256,12 @@ impl Window {
         pull: u64,
         until: Duration,
     ) -> Option<v1::Delivery> {
+        if matches!(self.turns.get(&number), Some(DeliveryState::Late(_))) {
+            // The followers have timed out with this change. In another batch, they would probably time out again.
+            let followers = self.delivered_after(number);
+            self.lone.extend(followers);
+            self.recall_after(number);
+        }
         let open = self.open.get_mut(&number)?;
         open.attempt = open.attempt.saturating_add(1);
         (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
@@ -244,6 +281,7 @@ impl Window {
             handle: handle.to_string(),
             attempt: open.attempt,
             change: Some(open.change.clone()),
+            alone: self.lone.contains(&number),
         })
     }
 
@@ -273,6 +311,8 @@ impl Window {
                 *turn = DeliveryState::Due(Duration::ZERO);
                 open.attempt = open.attempt.saturating_sub(1);
             }
+            // The timeout has already counted.
+            Some(turn @ DeliveryState::Late(_)) => *turn = DeliveryState::Due(Duration::ZERO),
             None if matches!(open.follower, Some(Follower::Out(_))) => {
                 open.recall();
             }
@@ -284,18 +324,21 @@ impl Window {
     /// The next time at which a change becomes due or a delivery times out.
     pub(crate) fn next_turn(&self) -> Option<Duration> {
         let moment = |turn: &DeliveryState| match turn {
-            DeliveryState::Due(at) if !self.is_surplus => Some(*at),
+            DeliveryState::Due(at) | DeliveryState::Late(at) if !self.is_surplus => Some(*at),
             DeliveryState::Out(until) => Some(*until),
             _ => None,
         };
         self.turns.values().filter_map(moment).min()
     }
 
-    /// Whether any delivery is waiting for its acknowledgement.
+    /// Whether a delivery is waiting for its acknowledgement, or a dead letter is being written. The member then keeps the slice, because
+    /// the next holder would deliver that change again.
     pub(crate) fn is_out(&self) -> bool {
-        self.turns
-            .values()
-            .any(|it| matches!(it, DeliveryState::Out(_)))
+        self.turns.values().any(|it| match it {
+            DeliveryState::Out(_) => true,
+            DeliveryState::Dead(_) | DeliveryState::Revived => self.read.trouble.is_empty(),
+            DeliveryState::Due(_) | DeliveryState::Late(_) => false,
+        })
     }
 
     /// The dead letters that must be written or deleted.
@@ -304,7 +347,9 @@ impl Window {
             let why = match turn {
                 DeliveryState::Dead(why) => Some(why),
                 DeliveryState::Revived => None,
-                DeliveryState::Due(_) | DeliveryState::Out(_) => return None,
+                DeliveryState::Due(_) | DeliveryState::Out(_) | DeliveryState::Late(_) => {
+                    return None;
+                }
             };
             let open = self.open.get(number)?;
             Some(DeadLetterWrite {
@@ -345,6 +390,7 @@ impl Window {
         }
         let change = self.open.remove(&number)?.change;
         self.turns.remove(&number);
+        self.lone.remove(&number);
         self.bytes -= change.encoded_len();
         let next = self.keys.get_mut(&change.key).and_then(|it| {
             it.pop_front();
@@ -378,19 +424,15 @@ impl Window {
 
     /// Whether a change is the oldest of its key and has failed at least once.
     fn has_failed(&self, number: u64) -> bool {
-        let found = self.turns.get(&number).zip(self.open.get(&number));
-        found.is_some_and(|(turn, open)| {
-            open.attempt
-                > u32::from(matches!(
-                    turn,
-                    DeliveryState::Out(_) | DeliveryState::Revived
-                ))
-        })
+        let open = self.open.get(&number);
+        self.turns.contains_key(&number)
+            && open.is_some_and(|it| self.failed_attempts(number, it) > 0)
     }
 
     /// The progress that may be saved: the place before the oldest change that is neither done nor parked.
     pub(crate) fn progress(&self) -> Progress {
         let mut progress = self.read.clone();
+        progress.tries = self.tries_to_save();
         if !DiskRules::of_process().broken(DiskMutant::SavedBeforeDone) {
             let (place, done_ms) = self.position();
             (progress.place, progress.done_ms) = (Arc::unwrap_or_clone(place), done_ms);

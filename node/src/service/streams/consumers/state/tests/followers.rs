@@ -60,19 +60,54 @@ fn failed_change_is_retried_alone_and_its_followers_are_redelivered() {
 }
 
 #[test]
-fn unacknowledged_pull_counts_as_a_try_only_for_the_oldest_change_of_a_key() {
+fn followers_of_a_late_delivery_are_redelivered_alone_without_using_a_try() {
     let mut window = window_of_one_key(3, Some(1));
-    pull_with_followers(&mut window, Duration::ZERO, 9);
-    assert!(window.expire(10 * SECOND));
+    let first = pull_with_followers(&mut window, Duration::ZERO, 9);
+    let again = pull_with_followers(&mut window, 10 * SECOND, 9);
+    assert_eq!(numbers(&again), [0]);
+    assert!(!window.answer(first[1].0, 10 * SECOND, None));
+    assert!(!window.extend(first[2].0, 60 * SECOND));
+    assert!(window.expire(20 * SECOND));
     let dead: Vec<_> = window.letter_writes().collect();
     assert_eq!(dead.len(), 1);
     window.finish(&dead[0]);
-    let again = pull_with_followers(&mut window, 10 * SECOND, 9);
-    assert_eq!(numbers(&again), [1, 2]);
-    window.release(again[1].0);
-    assert!(window.answer(again[0].0, 10 * SECOND, None));
+    let next = window.hand_out(2, 0, 30 * SECOND).unwrap();
+    assert_eq!((next.attempt, next.alone), (1, true));
+    assert_eq!(window.followers(2).count(), 0);
+}
+
+#[test]
+fn late_acknowledgement_finishes_the_followers_too() {
+    let mut window = window_of_one_key(3, Some(1));
+    let pulled = pull_with_followers(&mut window, Duration::ZERO, 9);
+    assert!(window.expire(10 * SECOND));
+    for (handle, _) in pulled {
+        assert!(window.answer(handle, 20 * SECOND, None));
+    }
+    assert_eq!(number_of(&window.progress().place), 3);
+}
+
+#[test]
+fn extension_also_covers_the_later_changes_of_its_key() {
+    let mut window = window_of_one_key(3, None);
+    let pulled = pull_with_followers(&mut window, Duration::ZERO, 9);
+    assert!(window.extend(pulled[2].0, 90 * SECOND));
+    assert_eq!(window.next_turn(), Some(10 * SECOND));
+    assert!(window.extend(pulled[0].0, 60 * SECOND));
+    for ((handle, _), seconds) in pulled.into_iter().zip([60, 60, 90]) {
+        assert_eq!(window.next_turn(), Some(SECOND * seconds));
+        assert!(window.answer(handle, SECOND, None));
+    }
+}
+
+#[test]
+fn released_follower_does_not_use_a_try() {
+    let mut window = window_of_one_key(2, Some(1));
+    let pulled = pull_with_followers(&mut window, Duration::ZERO, 9);
+    window.release(pulled[1].0);
+    assert!(window.answer(pulled[0].0, SECOND, None));
     assert!(!window.is_out());
-    assert_eq!(window.hand_out(3, 0, 20 * SECOND).unwrap().attempt, 1);
+    assert_eq!(window.hand_out(2, 0, 20 * SECOND).unwrap().attempt, 1);
 }
 
 #[test]

@@ -3,7 +3,8 @@
 //! A change is *open* if it has been read from the stream and is not done yet. The oldest open change of a key is its *head*. A *follower*
 //! is a later change of the key that is delivered together with the head. The worker's acknowledgement of a follower takes effect only when
 //! all earlier changes of the key are done. If an earlier change fails instead, or its delivery is undone because it reached no worker, the
-//! follower is *recalled*: it is delivered again later, and the recalled delivery does not count as an attempt.
+//! follower is *recalled*: it is delivered again later, and the recalled delivery does not count as an attempt. After a timeout of the
+//! head, its followers are recalled only when the head is delivered again, so that a late acknowledgement can still finish them all.
 //!
 //! For example, a worker receives changes 1, 2 and 3 of a key, and reports that 2 failed and the others are done. Change 1
 //! is done. Change 2 is retried, and change 3 is delivered again after it. The last change that a worker processes is
@@ -34,7 +35,7 @@ impl Window {
     pub(crate) fn followers(&self, number: u64) -> impl Iterator<Item = (u64, &v1::Change)> {
         let is_new = |it: &OpenChange| !matches!(it.source, ChangeOrigin::Letter(_));
         let head = self.open.get(&number);
-        let head = head.filter(|it| it.attempt == 1 && is_new(it));
+        let head = head.filter(|it| it.attempt == 1 && is_new(it) && !self.lone.contains(&number));
         let of_key = head.and_then(|it| self.keys.get(&it.change.key));
         of_key
             .into_iter()
@@ -42,8 +43,19 @@ impl Window {
             .skip(1)
             .map_while(move |number| {
                 let open = self.open.get(number).filter(|it| is_new(it))?;
-                Some((*number, &open.change))
+                (!self.lone.contains(number)).then_some((*number, &open.change))
             })
+    }
+
+    /// The followers that have the same key as the change `number`, come after that change, and have not been recalled.
+    pub(super) fn delivered_after(&self, number: u64) -> Vec<u64> {
+        let open = self.open.get(&number);
+        let Some(of_key) = open.and_then(|it| self.keys.get(&it.change.key)) else {
+            return Vec::new();
+        };
+        let later = of_key.range(of_key.partition_point(|it| *it <= number)..);
+        let is_following = |it: &u64| self.open.get(it).is_some_and(OpenChange::is_following);
+        later.copied().take_while(is_following).collect()
     }
 
     /// Recalls the followers that have the same key as the change `number` and come after that change.
@@ -51,13 +63,9 @@ impl Window {
         if DiskRules::of_process().broken(DiskMutant::FollowerNotRecalled) {
             return;
         }
-        let open = self.open.get(&number);
-        let Some(of_key) = open.and_then(|it| self.keys.get(&it.change.key)) else {
-            return;
-        };
-        for later in of_key.range(of_key.partition_point(|it| *it <= number)..) {
-            if !self.open.get_mut(later).is_some_and(OpenChange::recall) {
-                break;
+        for later in self.delivered_after(number) {
+            if let Some(open) = self.open.get_mut(&later) {
+                open.recall();
             }
         }
     }
@@ -81,13 +89,13 @@ impl Window {
 }
 
 impl OpenChange {
-    /// Undoes the change's delivery as a follower. Returns whether there was such a delivery.
-    pub(super) fn recall(&mut self) -> bool {
-        if matches!(self.follower, None | Some(Follower::Recalled)) {
-            return false;
-        }
+    fn is_following(&self) -> bool {
+        !matches!(self.follower, None | Some(Follower::Recalled))
+    }
+
+    /// Undoes the change's delivery as a follower.
+    pub(super) fn recall(&mut self) {
         self.follower = Some(Follower::Recalled);
         self.attempt = self.attempt.saturating_sub(1);
-        true
     }
 }

@@ -42,36 +42,30 @@ impl Window {
         }
         let is_letter = matches!(open.source, ChangeOrigin::Letter(_));
         match (self.turns.get(&handle.number), failed) {
-            (Some(DeliveryState::Out(_)), Some((again, why))) => {
+            (Some(DeliveryState::Out(_) | DeliveryState::Late(_)), Some((again, why))) => {
                 self.fail(handle.number, again, why);
             }
-            (Some(DeliveryState::Out(_) | DeliveryState::Due(_)), None) if is_letter => {
+            (Some(DeliveryState::Dead(_) | DeliveryState::Revived) | None, _) | (_, Some(_)) => {}
+            (_, None) if is_letter => {
                 self.turns.insert(handle.number, DeliveryState::Revived);
             }
-            (Some(DeliveryState::Out(_) | DeliveryState::Due(_)), None) => {
-                self.close(handle.number)
-            }
-            _ => {}
+            (_, None) => self.close(handle.number),
         }
         true
     }
 
-    /// Fails the deliveries that were not acknowledged in time. Returns whether there were any.
-    pub(crate) fn expire(&mut self, now: Duration) -> bool {
-        let late = self.turns.iter();
-        let late = late.filter(|it| matches!(it.1, DeliveryState::Out(until) if *until <= now));
-        let late: Vec<u64> = late.map(|it| *it.0).collect();
-        for number in &late {
-            self.fail(*number, now, "the change was not acknowledged in time");
-        }
-        !late.is_empty()
+    /// Whether the change becomes a dead letter if its current attempt fails.
+    pub(super) fn is_out_of_tries(&self, number: u64) -> bool {
+        let found = self.open.get(&number).zip(self.tries);
+        found.is_some_and(|(open, tries)| {
+            open.attempt.saturating_sub(u32::from(open.has_free_try)) >= tries
+        })
     }
 
     pub(super) fn fail(&mut self, number: u64, again: Duration, why: &str) {
-        let attempt = self.open.get(&number).map_or(0, |it| it.attempt);
-        let turn = match self.tries {
-            Some(tries) if attempt >= tries => DeliveryState::Dead(why.to_owned()),
-            _ => DeliveryState::Due(again),
+        let turn = match self.is_out_of_tries(number) {
+            true => DeliveryState::Dead(why.to_owned()),
+            false => DeliveryState::Due(again),
         };
         self.turns.insert(number, turn);
         self.recall_after(number);
