@@ -189,6 +189,7 @@ pub const METRICS: &[Described] = &[
     row("hansa_index_unchecked_rows", "gauge", "rows", "keyspace, index", "Rows that have reached this node without passing through a unique index of their keyspace, and wait for a check"),
     row("hansa_move_copied_bytes", "gauge", "bytes", "", "Rows and change history that this node has copied for the current rebalancing since it started"),
     row("hansa_time_lead_seconds", "gauge", "seconds", "", "How far cluster time is ahead of the clocks of a majority of regions. It is negative if those clocks have jumped ahead and the cluster has not followed"),
+    row("hansa_consumer_late_total", "counter", "deliveries", "consumer", "Deliveries that the consumer's workers did not acknowledge in time. Every node reports the same value"),
 ];
 
 /// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics

@@ -29,6 +29,7 @@ pub(crate) struct StreamMetrics {
     lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
     position_lag: Family<PeerLabels, Gauge<f64, AtomicU64>>,
     dead: Family<PeerLabels, Counter>,
+    late: Family<PeerLabels, Counter>,
 }
 
 /// Counts a change stream request as open until the guard is dropped.
@@ -54,6 +55,7 @@ impl StreamMetrics {
             &self.position_lag,
         );
         put(registry, "hansa_consumer_dead_total", &self.dead);
+        put(registry, "hansa_consumer_late_total", &self.late);
     }
 
     pub(crate) fn follower(&self) -> OpenStreamGuard<'_> {
@@ -102,6 +104,7 @@ impl StreamMetrics {
         self.position_lag.clear();
         self.lag.clear();
         self.dead.clear();
+        self.late.clear();
         for (consumer, position_lag_ms) in all {
             let (labels, slices) = (vec![("consumer", consumer.name.clone())], &consumer.slices);
             let lag_ms = slices.iter().map(|it| it.lag_ms).max().unwrap_or(0);
@@ -112,6 +115,9 @@ impl StreamMetrics {
             let dead = slices.iter().map(|it| it.dead).sum();
             let counter = self.dead.get_or_create(&labels);
             counter.inner().store(dead, Ordering::Relaxed);
+            let late = slices.iter().map(|it| it.late).sum();
+            let counter = self.late.get_or_create(&labels);
+            counter.inner().store(late, Ordering::Relaxed);
         }
     }
 }

@@ -62,7 +62,8 @@ function consumer({ name, spec, slices }) {
   const dead = spec.dead_letters ? `${sum("dead")} in ${spec.dead_letters} ${each("trouble")}` : "not stored";
   const lag = time(Math.max(...slices.map((it) => Number(it.lag_ms))));
   const follows = `${spec.keyspace} ${text(spec.key_prefix)}`;
-  return row([name, follows, each("node") || "no active workers", [lag, "n"], [String(sum("failing")), "n"], [dead, sum("dead") || each("trouble") ? "bad" : ""]]);
+  const counts = ["failing", "late"].map((field) => [String(sum(field)), "n"]);
+  return row([name, follows, each("node") || "no active workers", [lag, "n"], ...counts, [dead, sum("dead") || each("trouble") ? "bad" : ""]]);
 }
 
 /** Shows the consumers. They are asked for only where metrics name one, since that counts as a request. */

@@ -25,7 +25,7 @@ Every node serves its metrics in the OpenMetrics text format at `/metrics` on it
 - Labels never contain keys or values.
 - A metric with additional labels may be absent until the node has something to report for it.
 - Only a hub exports `hansa_site_*`, and only an edge site exports `hansa_hub_*`.
-- Counters start at 0 when a node starts, except for `hansa_consumer_dead_total`, which the cluster stores.
+- Counters start at 0 when a node starts, except for `hansa_consumer_dead_total` and `hansa_consumer_late_total`, which the cluster stores.
 - Each histogram is exported as the usual `_bucket`, `_sum` and `_count` series.
 
 ## All metrics

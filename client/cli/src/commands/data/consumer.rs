@@ -151,12 +151,13 @@ fn list(output: Output, all: &[ConsumerStatus]) -> Result<Code, Failure> {
                 format!("{:.1} s", it.lag_ms as f64 / 1000.0),
                 it.failing.to_string(),
                 it.dead.to_string(),
+                it.late.to_string(),
                 it.trouble.clone(),
             ]
         }));
     }
     let head = [
-        "consumer", "keyspace", "slice", "node", "lag", "failing", "dead", "trouble",
+        "consumer", "keyspace", "slice", "node", "lag", "failing", "dead", "late", "trouble",
     ];
     output.rows(&head, &rows)?;
     Ok(Code::Ok)
@@ -165,7 +166,7 @@ fn list(output: Output, all: &[ConsumerStatus]) -> Result<Code, Failure> {
 fn object(consumer: &ConsumerStatus) -> Json {
     let spec = consumer.spec.clone().unwrap_or_default();
     let given = |text: &str| Json::from(Some(text).filter(|it| !it.is_empty()));
-    let slice = |it: &ConsumerSlice| json!({"node": given(&it.node), "lag_ms": it.lag_ms, "failing": it.failing, "dead": it.dead, "trouble": given(&it.trouble)});
+    let slice = |it: &ConsumerSlice| json!({"node": given(&it.node), "lag_ms": it.lag_ms, "failing": it.failing, "dead": it.dead, "late": it.late, "trouble": given(&it.trouble)});
     let level = spec.level().as_str_name().trim_start_matches("LEVEL_");
     let fields = [
         ("name", consumer.name.clone().into()),

@@ -68,6 +68,7 @@ const TITLES: &[(&str, &str)] = &[
     ("hansa_consumer_lag_seconds", "Consumer lag"),
     ("hansa_consumer_position_lag_seconds", "Change history that consumers need"),
     ("hansa_consumer_dead_total", "Dead letters per second"),
+    ("hansa_consumer_late_total", "Late deliveries per second"),
     ("hansa_pipes", "Open Pipe streams"),
     ("hansa_connections", "Open connections"),
     ("hansa_connections_refused_total", "Connections rejected per second"),
