@@ -1,10 +1,20 @@
 //! Named consumers. The cluster stores a consumer's position and redelivers each change until it is acknowledged.
 //!
-//! A worker *pulls* a batch of changes, processes them, and acknowledges each change or reports that it failed. This
-//! file has the public API. `pending.rs` runs each pull in its own task, which makes pulling cancel safe. See
+//! A worker *pulls* a batch of changes, processes them, and acknowledges each change or reports that it failed. See
 //! `docs/build/consumers.md` for the delivery guarantees.
+//!
+//! Reading order:
+//!
+//! 1. This file and `job.rs`: the public API.
+//! 2. `pending.rs`: runs each pull in its own task, which makes pulling cancel safe.
+//! 3. `acks.rs`: sends acknowledgments and extensions.
+//! 4. `schedule.rs` and `worker.rs`: the decisions and the loop of [`Consumer::run`].
 
+mod acks;
+mod job;
 mod pending;
+mod schedule;
+mod worker;
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +25,10 @@ use hansa_proto::v1::consumers_request::{Action, From};
 use hansa_proto::v1::pipe_request::Body;
 use tokio::time::{Instant, timeout};
 
+use self::acks::{Acknowledger, Verdict, milliseconds};
+pub use self::job::{Job, JobError};
 use self::pending::{PendingPull, PullOutcome, PullParameters};
+use self::worker::Worker;
 use crate::admin::ConsumerStatus;
 use crate::call::{Call, Effect};
 use crate::changes::Start;
@@ -25,6 +38,9 @@ use crate::error::Error;
 use crate::reply::{Delivery, Handle};
 use crate::wire;
 use crate::wire::consumers::Pulled;
+
+/// The acknowledgment timeout that a node uses if a pull names none.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The configuration of a named consumer: the changes that it receives and how it handles failures.
 /// It cannot be changed after the consumer is created.
@@ -131,23 +147,23 @@ pub struct Failed {
 /// Any number of workers in any regions can share one consumer's changes. A worker keeps using the
 /// same node until that node fails.
 ///
-/// [`pull`](Consumer::pull) and [`ack`](Consumer::ack) are safe to cancel, so you can use them with
-/// `timeout` and `select!`.
+/// [`run`](Consumer::run) calls a handler for each change:
 ///
 /// ```
-/// # use std::time::Duration;
 /// # async fn work(client: &hansa_client::Client) -> Result<(), hansa_client::Error> {
 /// client.create_consumer("mails", &hansa_client::ConsumerSpec::new("orders")).await?;
 /// let mut mails = client.consumer("orders", "mails");
-/// loop {
-///     let deliveries = mails.pull(100, Duration::from_secs(10)).await?;
-///     deliveries.iter().for_each(|it| println!("{:?}", it.change.key));
-///     mails.ack(deliveries.into_iter().map(|it| it.handle).collect(), Vec::new()).await?;
-/// }
+/// mails.run(8, tokio::signal::ctrl_c(), |job| async move {
+///     println!("{:?}", job.delivery.change.key);
+///     Ok(())
+/// }).await
 /// # }
 /// ```
+///
+/// To process whole batches, call [`pull`](Consumer::pull) and [`ack`](Consumer::ack) in a loop.
+/// Both are safe to cancel, so you can use them with `timeout` and `select!`.
 pub struct Consumer {
-    client: Client,
+    acks: Acknowledger,
     request: v1::PullRequest,
     /// The node that answered last.
     node: Option<String>,
@@ -166,13 +182,9 @@ impl fmt::Debug for Consumer {
     }
 }
 
-fn milliseconds(time: Duration) -> u32 {
-    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
-}
-
 impl Consumer {
-    /// Sets the acknowledgment timeout. A change that is not acknowledged in this time counts as
-    /// failed.
+    /// Sets the acknowledgment timeout, after which a change is delivered again. It starts with the
+    /// [`pull`](Consumer::pull), or when [`run`](Consumer::run) gives the change to a handler.
     ///
     /// The timeout can range from 1 s to 10 minutes. The default is 30 s.
     #[must_use]
@@ -213,10 +225,55 @@ impl Consumer {
         self.generation
     }
 
+    /// Calls `handler` for each change until the future `stop` completes. Up to `concurrency`
+    /// handlers run at once, each in its own task. The changes of one partition key are handled one
+    /// at a time, in order.
+    ///
+    /// A change is done when its handler returns `Ok`. An error or a panic is logged and uses up a
+    /// try. A handler that needs more than the [timeout](Consumer::answer_within) must
+    /// [extend](Job::extend) its job.
+    ///
+    /// At the stop, the worker releases the changes that have not started, waits for the running
+    /// handlers, and acknowledges their results.
+    ///
+    /// # Errors
+    ///
+    /// Stops in the same way after a permanent error, such as those of [`pull`](Consumer::pull), and
+    /// returns the error. [Temporary errors](crate::Changes::goes_on_after) are logged and retried,
+    /// except during the stop. Fails with `INVALID` if `concurrency` is 0, or if
+    /// [`max_per_key`](Consumer::max_per_key) is above 1.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the running handlers are canceled. A background task then releases
+    /// all unfinished changes.
+    pub async fn run<F>(
+        &mut self,
+        concurrency: usize,
+        stop: impl Future,
+        handler: impl FnMut(Job) -> F,
+    ) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), JobError>> + Send + 'static,
+    {
+        let error = if self.has_empty_fields {
+            wire::fields::empty_list()
+        } else if concurrency == 0 {
+            Error::invalid("`concurrency` is 0: allow at least one handler")
+        } else if self.request.max_per_key > 1 {
+            Error::invalid("`run` handles one change of a key at a time: remove `max_per_key`")
+        } else {
+            self.pending = None;
+            return Worker::new(self, concurrency).run(stop, handler).await;
+        };
+        Err(error.in_call("run", &self.request.keyspace))
+    }
+
     /// Pulls up to `max` changes, by default with [at most one](Consumer::max_per_key) per partition
     /// key. Waits up to `wait` for the first change.
     ///
-    /// `max` can be at most 1000, and `wait` at most 30 s.
+    /// `max` can be at most 1000, and `wait` at most 30 s. The changes share one
+    /// [timeout](Consumer::answer_within), so pull only as many as you can process in that time.
     ///
     /// # Errors
     ///
@@ -252,9 +309,17 @@ impl Consumer {
         self.collect(outcome, max)
     }
 
+    fn timeout(&self) -> Duration {
+        match self.request.answer_ms {
+            0 => DEFAULT_TIMEOUT,
+            ms => Duration::from_millis(ms.into()),
+        }
+    }
+
     fn new_pull(&self, max: u32, wait: Duration) -> PullParameters {
         PullParameters {
-            client: self.client.clone(),
+            acks: self.acks.clone(),
+            timeout: self.timeout(),
             request: v1::PullRequest {
                 max,
                 wait_ms: milliseconds(wait),
@@ -265,7 +330,7 @@ impl Consumer {
         }
     }
 
-    /// Ends the pending pull, and returns at most `max` of its changes.
+    /// Ends the pending pull, and returns at most `max` of its changes, or all if `max` is 0.
     fn collect(&mut self, outcome: Option<PullOutcome>, max: u32) -> Result<Vec<Delivery>, Error> {
         self.pending = None;
         let Some(outcome) = outcome else {
@@ -291,8 +356,9 @@ impl Consumer {
 
     /// Acknowledges changes from one pull as done or failed.
     ///
-    /// Returns the handles that are no longer valid because their node failed or the acknowledgment
-    /// came too late. Those changes are delivered again.
+    /// Returns the handles that are no longer valid because their node failed, or because their
+    /// changes timed out and went to a worker again. Such handles and late acknowledgments cause a
+    /// warning in the log.
     ///
     /// # Errors
     ///
@@ -304,21 +370,28 @@ impl Consumer {
     /// even if the future is dropped. A future that is never polled sends nothing. Repeating an
     /// acknowledgment is harmless.
     pub async fn ack(&self, done: Vec<Handle>, failed: Vec<Failed>) -> Result<Vec<Handle>, Error> {
-        let first = done.first().or(failed.first().map(|it| &it.handle));
-        let Some(node) = first.map(|it| it.node.clone()) else {
-            return Ok(Vec::new());
-        };
-        let failed = failed.into_iter().map(|it| v1::Failed {
-            handle: it.handle.text,
-            after_ms: it.after.map(milliseconds),
-            why: it.why,
-        });
-        let request = v1::AckRequest {
-            done: done.into_iter().map(|it| it.text).collect(),
-            failed: failed.collect(),
-            ..v1::AckRequest::default()
-        };
-        self.send_ack(node, request).await
+        let done = done.into_iter().map(|it| (it, Verdict::Done));
+        let failed = failed
+            .into_iter()
+            .map(|Failed { handle, after, why }| (handle, Verdict::Failed { after, why }));
+        let verdicts: Vec<_> = done.chain(failed).collect();
+        self.acks.report(&verdicts).await
+    }
+
+    /// Moves the deadline of changes from one pull to `time` from now, which can range from 1 s to
+    /// 10 minutes.
+    ///
+    /// Returns the handles that are no longer valid, as [`ack`](Consumer::ack) does.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no node responds. Fails with `NOT_SERVED` if the node is older than version 0.5.0.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is safe to cancel in the same way as [`ack`](Consumer::ack).
+    pub async fn extend(&self, handles: Vec<Handle>, time: Duration) -> Result<Vec<Handle>, Error> {
+        self.acks.extend(handles, time).await
     }
 
     /// Returns changes from one pull to the node, for example because the system that should
@@ -327,61 +400,28 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// Fails if no node responds. The changes then count as failed when the
+    /// Fails if no node responds. The changes are then delivered again when the
     /// [acknowledgment timeout](Consumer::answer_within) is over.
     ///
     /// # Cancel safety
     ///
     /// This method is safe to cancel in the same way as [`ack`](Consumer::ack).
     pub async fn release(&self, handles: Vec<Handle>) -> Result<(), Error> {
-        let Some(node) = handles.first().map(|it| it.node.clone()) else {
-            return Ok(());
-        };
-        let request = v1::AckRequest {
-            released: handles.into_iter().map(|it| it.text).collect(),
-            ..v1::AckRequest::default()
-        };
-        self.send_ack(node, request).await.map(drop)
+        let released = handles.into_iter().map(|it| (it, Verdict::Released));
+        let verdicts: Vec<_> = released.collect();
+        self.acks.report(&verdicts).await.map(drop)
     }
-
-    /// Sends the request from its own task, and returns the handles that are no longer valid.
-    async fn send_ack(&self, node: String, request: v1::AckRequest) -> Result<Vec<Handle>, Error> {
-        let call = ack_call(&self.client, &self.request, Some(node.clone()), request);
-        let handle = |text| Handle {
-            text,
-            node: node.clone(),
-        };
-        let stopped = |_| Error::unreachable("the runtime stopped before the node replied");
-        let lost = tokio::spawn(call.into_future()).await.map_err(stopped)??;
-        Ok(lost.into_iter().map(handle).collect())
-    }
-}
-
-/// Builds the call that sends `request` for the consumer of `pull`, to `node` first. It returns the invalid handles.
-fn ack_call(
-    client: &Client,
-    pull: &v1::PullRequest,
-    node: Option<String>,
-    request: v1::AckRequest,
-) -> Call<Vec<String>> {
-    let body = Body::Ack(v1::AckRequest {
-        keyspace: pull.keyspace.clone(),
-        consumer: pull.consumer.clone(),
-        ..request
-    });
-    let mut call = Call::new(client, "ack", Effect::Read, body, wire::consumers::lost);
-    call.node = node;
-    call
 }
 
 impl Client {
     /// Returns a worker for the existing consumer `name`, which reads from `keyspace`.
     pub fn consumer(&self, keyspace: impl Into<String>, name: impl Into<String>) -> Consumer {
+        let (keyspace, consumer): (String, String) = (keyspace.into(), name.into());
         Consumer {
-            client: self.clone(),
+            acks: Acknowledger::new(self.clone(), keyspace.clone(), consumer.clone()),
             request: v1::PullRequest {
-                keyspace: keyspace.into(),
-                consumer: name.into(),
+                keyspace,
+                consumer,
                 ..v1::PullRequest::default()
             },
             node: None,

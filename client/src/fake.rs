@@ -107,7 +107,7 @@ struct ClusterState {
 /// Behavior that only this crate's tests can select.
 #[derive(Debug, Default)]
 pub(crate) struct TestOptions {
-    /// Acts like a node that does not support cancellation, pings, transactions or `keep_ttl`.
+    /// Acts like a node that does not support cancellation, pings, transactions, `keep_ttl` or extensions.
     pub(crate) is_old_version: bool,
     /// The only token that is accepted. Without it, no token is needed.
     pub(crate) token: Option<String>,

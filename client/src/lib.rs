@@ -35,7 +35,7 @@
 //! * [`BatchItem`] is one of up to 1,000 independent writes in a [`Client::batch_write`].
 //! * [`IndexQuery`] finds rows by fields of their values, in an index that [`IndexSpec`] defines.
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
-//! * [`Consumer`] pulls changes and acknowledges them. The cluster stores its position.
+//! * [`Consumer`] runs a handler for each change. The cluster stores its position.
 //! * [`Lock`] is a lock with a renewed lease and a fencing number.
 //! * [`Receipt`] is part of every reply. It reports the level reached, the staleness, the nodes
 //!   involved and the number of round trips between regions.
@@ -206,7 +206,7 @@ pub use client::split_endpoint;
 pub use client::survey::{FoundNode, FoundNodes};
 pub use client::{Builder, Client, DEADLINE_MAX, EndpointInfo, TTL_MIN};
 pub use consistency::{Consistency, UnknownLevel, Wish};
-pub use consumer::{Consumer, ConsumerSpec, Failed};
+pub use consumer::{Consumer, ConsumerSpec, Failed, Job, JobError};
 pub use dial::Certs;
 pub use error::{Applied, Error, ErrorKind};
 pub use etag::{Etag, InvalidEtag};

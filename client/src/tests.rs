@@ -4,6 +4,7 @@
 mod batch_write;
 mod cancellation;
 mod clear;
+mod consumers;
 mod credentials;
 mod deadlines;
 mod discovery;

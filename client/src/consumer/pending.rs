@@ -9,10 +9,10 @@ use hansa_proto::v1::pipe_request::Body;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ack_call, milliseconds};
+use super::acks::{Acknowledger, milliseconds};
 use crate::call::{Call, Effect};
 use crate::changes::Changes;
-use crate::client::{Client, DEADLINE_MAX};
+use crate::client::DEADLINE_MAX;
 use crate::error::Error;
 use crate::reply::Delivery;
 use crate::wire;
@@ -62,8 +62,11 @@ impl PendingPull {
 }
 
 /// The parameters of one pull.
+#[derive(Clone)]
 pub(super) struct PullParameters {
-    pub(super) client: Client,
+    pub(super) acks: Acknowledger,
+    /// The acknowledgment timeout.
+    pub(super) timeout: Duration,
     pub(super) request: v1::PullRequest,
     /// The name of the node to try first.
     pub(super) node: Option<String>,
@@ -85,6 +88,12 @@ impl PullParameters {
                 () = cancel => {}
             }
         };
+        if let Ok(pulled) = &outcome {
+            let deadline = Instant::now() + self.timeout;
+            for delivery in &pulled.deliveries {
+                delivery.handle.replace_deadline(deadline);
+            }
+        }
         let may_be_lost = outcome.as_ref().is_err_and(|error| {
             Changes::goes_on_after(error) || error.reason() == wire::fields::NOT_SERVED
         });
@@ -94,7 +103,8 @@ impl PullParameters {
             // The node may have sent changes in a reply that never arrived, or that was discarded because it ignored the fields.
             self.cancel().await;
         }
-        let _ = timeout(self.kept_for(), caller.closed()).await;
+        // This leaves most of the acknowledgment timeout to the worker that collects the reply.
+        let _ = timeout((self.timeout / 4).min(KEPT_MAX), caller.closed()).await;
         if let Some(Ok(pulled)) = slot.replace(None) {
             self.release(pulled.node, pulled.deliveries).await;
         }
@@ -113,14 +123,14 @@ impl PullParameters {
                 ..self.request.clone()
             });
             let mut call = Call::new(
-                &self.client,
+                &self.acks.client,
                 "pull",
                 Effect::Read,
                 body,
                 wire::consumers::pulled,
             );
             call.node.clone_from(&self.node);
-            let time = left.saturating_add(self.client.deadline());
+            let time = left.saturating_add(self.acks.client.deadline());
             let outcome = call.deadline(time.min(DEADLINE_MAX)).await;
             left = wait.saturating_sub(started.elapsed() + RETRY_PAUSE);
             let is_temporary = outcome.as_ref().is_err_and(Changes::goes_on_after);
@@ -133,15 +143,7 @@ impl PullParameters {
         }
     }
 
-    /// Leaves most of the acknowledgment timeout to the worker that collects the reply.
-    fn kept_for(&self) -> Duration {
-        match self.request.answer_ms {
-            0 => KEPT_MAX,
-            ms => (Duration::from_millis(ms.into()) / 4).min(KEPT_MAX),
-        }
-    }
-
-    async fn cancel(&self) {
+    pub(super) async fn cancel(&self) {
         let request = v1::AckRequest {
             cancel_pull: self.request.pull_id,
             ..v1::AckRequest::default()
@@ -163,7 +165,7 @@ impl PullParameters {
 
     /// If the request fails, the node delivers the changes again after the acknowledgment timeout.
     async fn send(&self, node: Option<String>, request: v1::AckRequest) {
-        if let Err(error) = ack_call(&self.client, &self.request, node, request).await {
+        if let Err(error) = self.acks.send(node, request).await {
             tracing::debug!(reason = error.reason(), "cannot release a pull's changes");
         }
     }

@@ -241,6 +241,12 @@ impl Service {
                 .contains(&self.node.as_str());
             return empty_page(request, header(0), is_behind);
         }
+        if matches!(body, Request::Ack(_)) && lock(&self.shared.options).is_old_version {
+            return Reply::Ack(v1::AckReply {
+                header: Some(header(0)),
+                ..v1::AckReply::default()
+            });
+        }
         let nodes = &self.shared.nodes;
         let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
         if let Some(id) = &options.request_id

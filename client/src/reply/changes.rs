@@ -1,9 +1,11 @@
 //! Reply types for change streams and consumers.
 
 use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::{Receipt, Value};
 use crate::etag::Etag;
@@ -142,12 +144,42 @@ pub struct ChangePage {
 
 /// Identifies one delivery attempt of one change. Pass it to
 /// [`Consumer::ack`](crate::Consumer::ack).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) text: String,
     /// The node that issued the handle. No other node recognizes it.
     pub(crate) node: String,
+    /// The approximate time at which the delivery times out. Clones share it, so that all of them see an extension.
+    deadline: Arc<Mutex<Instant>>,
 }
+
+impl Handle {
+    pub(crate) fn new(text: String, node: String, deadline: Instant) -> Handle {
+        Handle {
+            text,
+            node,
+            deadline: Arc::new(Mutex::new(deadline)),
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        *self.deadline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the previous deadline.
+    pub(crate) fn replace_deadline(&self, new: Instant) -> Instant {
+        let mut deadline = self.deadline.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *deadline, new)
+    }
+}
+
+impl PartialEq for Handle {
+    fn eq(&self, other: &Handle) -> bool {
+        self.text == other.text && self.node == other.node
+    }
+}
+
+impl Eq for Handle {}
 
 /// A change delivered to a consumer's worker.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -155,9 +187,12 @@ pub struct Handle {
 pub struct Delivery {
     /// The handle for acknowledging this delivery.
     pub handle: Handle,
-    /// The attempt number, starting at 1. The count restarts when another node takes over the
-    /// slice.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
+    /// Whether an earlier delivery of the change timed out. Process such a change while the worker
+    /// processes no other, so that a crash counts only against the change that caused it.
+    /// [`Consumer::run`](crate::Consumer::run) does this.
+    pub alone: bool,
     /// The delivered change.
     pub change: Change,
     /// The fields to which [`fields`](crate::Consumer::fields) or the caller's grants limited the

@@ -159,10 +159,14 @@ async fn cancelled_builds_caches_and_consumers_leave_no_task() {
         cancel.run(cache.value("k", Duration::from_millis(1))).await;
         cancel.run(consumer.pull(1, Duration::ZERO)).await;
         let node = cluster.nodes[0].name.clone();
-        let handle = crate::Handle {
-            text: "1".to_owned(),
-            node,
-        };
+        let handle = crate::Handle::new("1".to_owned(), node, tokio::time::Instant::now());
+        cancel
+            .run(consumer.extend(vec![handle.clone()], LONG))
+            .await;
+        let stop = std::future::pending::<()>();
+        cancel
+            .run(consumer.run(1, stop, |_| async { Ok(()) }))
+            .await;
         cancel.run(consumer.ack(vec![handle], Vec::new())).await;
     }
     cache.get("k", LONG).await.unwrap();

@@ -53,7 +53,7 @@ pub(crate) fn page(body: Body, about: CallSummary) -> Option<ChangePage> {
     })
 }
 
-pub(super) fn change(change: v1::Change) -> Option<Change> {
+pub(crate) fn change(change: v1::Change) -> Option<Change> {
     let kind = match change.kind() {
         v1::ChangeKind::Put => ChangeKind::Put,
         v1::ChangeKind::Delete => ChangeKind::Delete,

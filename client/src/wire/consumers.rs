@@ -2,6 +2,7 @@
 
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body;
+use tokio::time::Instant;
 
 use super::{CallSummary, changes, fields, receipt};
 use crate::reply::{Delivery, Handle};
@@ -23,11 +24,10 @@ pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<Pulled> {
     let node = receipt(reply.header, about)?.served_by;
     let delivery = |it: v1::Delivery| {
         Some(Delivery {
-            handle: Handle {
-                text: it.handle,
-                node: node.clone(),
-            },
+            // The caller knows the timeout, and adds it to the deadline.
+            handle: Handle::new(it.handle, node.clone(), Instant::now()),
             attempt: it.attempt,
+            alone: it.alone,
             change: changes::change(it.change?)?,
             projection: projection.clone(),
         })
@@ -41,9 +41,9 @@ pub(crate) fn pulled(body: Body, about: CallSummary) -> Option<Pulled> {
     })
 }
 
-pub(crate) fn lost(body: Body, _: CallSummary) -> Option<Vec<String>> {
+pub(crate) fn acknowledged(body: Body, _: CallSummary) -> Option<v1::AckReply> {
     match body {
-        Body::Ack(reply) => Some(reply.lost),
+        Body::Ack(reply) => Some(reply),
         _ => None,
     }
 }
