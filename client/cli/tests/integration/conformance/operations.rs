@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
 use super::values::{Arguments, from_bytes};
-use super::{indexes, transactions};
+use super::{indexes, transactions, workers};
 
 /// The SDK object on which a step of a test case calls its operation.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub(super) enum Target {
     Session(Session),
     /// A stream and its last page. The page holds only the changes that no step has consumed yet.
     Stream(Rc<Mutex<(Changes, ChangePage)>>),
-    /// A worker of a change stream consumer, and the changes that its last `pull` call received.
+    /// A worker of a change stream consumer, and the changes that it has pulled last.
     Worker(Rc<Mutex<(Consumer, Vec<Delivery>)>>),
     /// `None` if the lock was not acquired or has been released.
     Lock(Rc<Mutex<Option<Lock>>>),
@@ -124,6 +124,9 @@ pub(super) async fn perform(
             let spec = ConsumerSpec::new(arguments.text("keyspace"));
             let spec = spec.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
             let spec = set(spec, arguments.number("slices"), ConsumerSpec::slices);
+            let spec = set(spec, arguments.number("tries"), ConsumerSpec::tries);
+            let spec =
+                spec.dead_letters(arguments.optional_text("dead_letters").unwrap_or_default());
             let name = arguments.text("name");
             client.create_consumer(&name, &spec).await?;
             Json::Null
@@ -139,13 +142,32 @@ pub(super) async fn perform(
         }
         ("pull", Target::Worker(worker)) => {
             let (consumer, pulled) = &mut *worker.lock().await;
-            pulled.clear();
-            while pulled.is_empty() {
-                *pulled = consumer.pull(100, Duration::from_secs(10)).await?;
+            let mut received = Vec::new();
+            if let Some(wait) = arguments.milliseconds("wait_ms") {
+                received = consumer.pull(100, wait).await?;
+            } else {
+                let count = arguments.number("count").unwrap_or(1) as usize;
+                while received.len() < count {
+                    received.extend(consumer.pull(100, Duration::from_secs(10)).await?);
+                }
             }
-            let one = |it: &Delivery| json!({"attempt": it.attempt, "change": change(&it.change), "projection": it.projection});
-            let deliveries: Vec<Json> = pulled.iter().map(one).collect();
+            let one = |it: &Delivery| json!({"attempt": it.attempt, "alone": it.alone, "change": change(&it.change), "projection": it.projection});
+            let deliveries: Vec<Json> = received.iter().map(one).collect();
+            if !received.is_empty() {
+                *pulled = received;
+            }
             json!({"deliveries": deliveries})
+        }
+        ("extend", Target::Worker(worker)) => {
+            let (consumer, pulled) = &*worker.lock().await;
+            let handles = pulled.iter().map(|it| it.handle.clone()).collect();
+            let time = arguments.milliseconds("timeout_ms").unwrap();
+            let lost = consumer.extend(handles, time).await?;
+            json!({"lost": lost.len()})
+        }
+        ("run", Target::Worker(worker)) => {
+            let (consumer, _) = &mut *worker.lock().await;
+            workers::run(consumer, arguments).await?
         }
         ("ack", Target::Worker(worker)) => {
             let (consumer, pulled) = &*worker.lock().await;
@@ -159,6 +181,9 @@ pub(super) async fn perform(
                 "failed" => (vec![], pulled.iter().map(failed).collect()),
                 other => panic!("unknown outcome `{other}`"),
             };
+            if let Some(delay) = arguments.milliseconds("delay_ms") {
+                tokio::time::sleep(delay).await;
+            }
             let lost = consumer.ack(done, failed).await?;
             json!({"lost": lost.len()})
         }
@@ -220,6 +245,8 @@ async fn create(
         "consumer" => {
             let consumer = client.consumer(arguments.text("keyspace"), arguments.text("name"));
             let consumer = set(consumer, fields(arguments), |it, names| it.fields(names));
+            let timeout = arguments.milliseconds("ack_timeout_ms");
+            let consumer = set(consumer, timeout, Consumer::answer_within);
             return Ok(Target::Worker(Rc::new(Mutex::new((consumer, Vec::new())))));
         }
         "watch" => client.watch(arguments.text("keyspace")),
