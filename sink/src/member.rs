@@ -5,10 +5,11 @@
 //! at any moment.
 //!
 //! A change uses up a try only if the destination rejects it. During an outage of the destination, the member releases its
-//! changes instead, and `member/gate.rs` pauses all of its workers.
+//! changes instead, and `member/gate.rs` pauses all of its workers. `member/batch_size.rs` shrinks batches that time out.
 //!
 //! `member/join.rs` creates the consumer, and starts it again after a restore of the keyspace.
 
+mod batch_size;
 mod gate;
 mod join;
 
@@ -19,20 +20,24 @@ use std::time::Duration;
 use anyhow::Context as _;
 use hansa_client::{ChangeKind, Client, Consumer, ConsumerSpec, Delivery, Failed};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::connect::ConnectionOptions;
 use crate::event;
 use crate::follow::{PAUSE, Restore, Restores, Source, is_restored, may_pass};
 use crate::health::Dependency;
+use batch_size::BatchSize;
 use gate::Gate;
 
 /// How long a pull waits for a change. It equals the wait of the SDK's change streams.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Added to the sink's timeout to get the acknowledgment timeout. It covers the transit of the pull's reply and of the
-/// acknowledgment.
+/// Added to the sink's timeout to get the acknowledgment timeout. It covers `REGROUP_TIME`, and the transit of the
+/// pull's reply and of the acknowledgment.
 const ANSWER_MARGIN: Duration = Duration::from_secs(5);
+
+/// The longest time that a worker spends on collecting changes that have timed out.
+const REGROUP_TIME: Duration = Duration::from_secs(2);
 
 /// The longest time between pulls during an outage. After 5 s without a pull, a node gives up its slices and forgets which
 /// changes after the saved position are done. A sink that is throttled regularly would then repeat the same changes forever.
@@ -177,6 +182,7 @@ pub(crate) async fn run(
             membership: membership.clone(),
             destination: Arc::clone(&destination),
             gate: Gate::default(),
+            batch_size: BatchSize::new(membership.batch, membership.timeout),
             restore,
         });
         match run_workers(member).await {
@@ -203,6 +209,7 @@ struct Member<D> {
     membership: Membership,
     destination: Arc<D>,
     gate: Gate,
+    batch_size: BatchSize,
     restore: Option<Restore>,
 }
 
@@ -226,11 +233,11 @@ impl<D: Destination> Member<D> {
                 None => {}
             }
             let max = match self.gate.pause() {
-                None => self.membership.batch,
+                None => self.batch_size.get(),
                 Some(Duration::ZERO) if sends_probes => PROBE_CHOICES,
                 Some(_) => 1,
             };
-            let mut deliveries = match consumer.pull(max, wait).await {
+            let mut deliveries = match self.pull(&mut consumer, max, wait).await {
                 Ok(deliveries) => deliveries,
                 Err(error) => {
                     self.pause_after(error).await?;
@@ -273,6 +280,39 @@ impl<D: Destination> Member<D> {
         }
     }
 
+    /// Pulls up to `max` changes.
+    ///
+    /// After a kill, the unfinished changes time out, and the node returns only one of them for each pull. Delivering thousands of
+    /// changes singly would stall the sink, so the worker regroups them. A change that has been tried more often may be the cause of the
+    /// crashes, and starts no group. The exception is the choice of a probe, which must not always be the same change.
+    async fn pull(
+        &self,
+        consumer: &mut Consumer,
+        max: u32,
+        wait: Duration,
+    ) -> Result<Vec<Delivery>, hansa_client::Error> {
+        let is_probe = self.gate.pause().is_some();
+        let may_regroup = |it: &Delivery| it.alone && (it.attempt <= 2 || is_probe);
+        let mut deliveries = consumer.pull(max, wait).await?;
+        let (generation, due) = (consumer.generation(), Instant::now() + REGROUP_TIME);
+        while deliveries.len() < max as usize && deliveries.last().is_some_and(may_regroup) {
+            let next = consumer.pull(max - deliveries.len() as u32, Duration::ZERO);
+            // The worker's next pull reports an error that lasts.
+            let Ok(Ok(more)) = timeout_at(due, next).await else {
+                break;
+            };
+            if consumer.generation() != generation {
+                // A rewind has invalidated the earlier deliveries.
+                return Ok(more);
+            }
+            if more.is_empty() {
+                break;
+            }
+            deliveries.extend(more);
+        }
+        Ok(deliveries)
+    }
+
     /// Delivers the changes, and reports their verdicts to the node.
     async fn deliver(
         &self,
@@ -281,8 +321,15 @@ impl<D: Destination> Member<D> {
         position: Position,
         is_probe: bool,
     ) -> anyhow::Result<()> {
-        let health = &self.source.health;
+        let (health, started) = (&self.source.health, Instant::now());
         let outcome = self.destination.deliver(&deliveries, position).await;
+        if self.batch_size.record(&outcome, started.elapsed()) {
+            health.warn(&format!(
+                "the destination did not answer a batch in time, so batches now have at most {} \
+                 change(s); if this is frequent, lower `batch` or raise `timeout`",
+                self.batch_size.get()
+            ));
+        }
         // The gate must close before the release, or another worker would send the same changes at once.
         self.gate.record(&outcome.contact, is_probe);
         if outcome.end.is_some() {

@@ -158,6 +158,10 @@ impl Destination for Webhook {
                 retries += 1;
             }
         }
+        if let Some(suspect) = self.find_suspect(deliveries, &outcome.verdicts, position.restore) {
+            batches = Default::default();
+            batches[0].push(suspect);
+        }
         let mut requests = Vec::new();
         for batch in &batches {
             let changes = batch.iter().map(|it| &deliveries[*it].change).collect();
@@ -191,6 +195,23 @@ fn severity(contact: &Contact) -> (u8, Option<Duration>) {
 impl Webhook {
     fn suspects(&self) -> MutexGuard<'_, Suspects> {
         lock(&self.suspects)
+    }
+
+    /// Returns the index of a change that must be sent without the others. It is the oldest unfiltered change of its key.
+    fn find_suspect(
+        &self,
+        deliveries: &[Delivery],
+        verdicts: &[Verdict],
+        restore: Option<Restore>,
+    ) -> Option<usize> {
+        let mut keys = HashSet::new();
+        deliveries.iter().zip(verdicts).position(|(it, verdict)| {
+            *verdict != Verdict::Filtered
+                && keys.insert(it.change.key.partition.clone())
+                && self
+                    .suspects()
+                    .needs_own_request(event::id_after(restore, &it.change))
+        })
     }
 
     /// Sends the changes in one request, unless there are none.
@@ -232,7 +253,7 @@ impl Webhook {
             }
             WebhookResponse::Lost { why, retry_after } => {
                 for (id, verdict) in ids.iter().zip(&mut outcome.verdicts) {
-                    if self.suspects().record_lost(*id) {
+                    if self.suspects().record_lost(*id) && ids.len() == 1 {
                         let why = format!("{why}, although it accepts other events");
                         *verdict = Verdict::Failed { why, retry_after };
                     }

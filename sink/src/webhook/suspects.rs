@@ -2,7 +2,8 @@
 //!
 //! A timeout, a closed connection, 502 and 504 usually mean an outage, which must not use up tries. But an event that crashes or
 //! hangs the receiver has the same effects, and must eventually become a dead letter. The difference is that such an event keeps
-//! losing its response while the receiver accepts other requests in between.
+//! losing its response while the receiver accepts other requests in between. Its neighbors in a batch lose their responses too, so
+//! only a request with a single event can show which event is the cause.
 
 use std::collections::HashMap;
 
@@ -43,6 +44,12 @@ impl Suspects {
         }
     }
 
+    /// Whether the event needs a request of its own, because its next lost response may count as a failure.
+    pub(super) fn needs_own_request(&self, event: Uuid) -> bool {
+        let suspect = self.events.get(&event);
+        suspect.is_some_and(|it| it.strikes >= STRIKES - 1)
+    }
+
     /// Records that the response for this event was lost. Returns whether the event is the likely cause.
     pub(super) fn record_lost(&mut self, event: Uuid) -> bool {
         if self.events.len() >= EVENTS_MAX {
@@ -75,6 +82,7 @@ mod tests {
         for is_blamed in [false, true, true] {
             let other = suspects.begin_request();
             suspects.record_accepted(other, &[]);
+            assert_eq!(suspects.needs_own_request(event), is_blamed);
             assert_eq!(suspects.record_lost(event), is_blamed);
         }
         assert!(!suspects.record_lost(event), "a new outage has begun");

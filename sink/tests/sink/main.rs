@@ -6,6 +6,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod backlog;
 mod backup;
 mod detect;
 mod dynamodb;
