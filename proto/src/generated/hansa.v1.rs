@@ -1632,7 +1632,7 @@ pub struct Lost {
     pub to_ms: u64,
 }
 /// A request to pull changes from a named consumer. Keep sending pulls to the same node: a node holds its
-/// slices while it receives pulls, and for five seconds after the last pull.
+/// slices while a delivery is within its timeout, and for five seconds after the last pull or acknowledgment.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PullRequest {
     /// The keyspace that the consumer reads.
@@ -1648,7 +1648,7 @@ pub struct PullRequest {
     #[prost(uint32, tag = "4")]
     pub wait_ms: u32,
     /// The acknowledgment timeout in milliseconds, from 1000 to 600000. 0 means 30000. A change that is not
-    /// acknowledged in this time counts as failed.
+    /// acknowledged in this time is delivered again, alone. Until then, a late acknowledgment can still be accepted.
     #[prost(uint32, tag = "5")]
     pub answer_ms: u32,
     /// Do not set a level here. The level is part of the consumer's configuration.
@@ -1684,7 +1684,7 @@ pub struct Delivery {
     /// The handle for acknowledging this delivery.
     #[prost(string, tag = "1")]
     pub handle: ::prost::alloc::string::String,
-    /// The attempt number, starting at 1.
+    /// The attempt number, starting at 1. The first timeout of a change raises it, but does not use up a try.
     #[prost(uint32, tag = "2")]
     pub attempt: u32,
     #[prost(message, optional, tag = "3")]
@@ -1722,7 +1722,8 @@ pub struct AckRequest {
     #[prost(message, repeated, tag = "8")]
     pub extensions: ::prost::alloc::vec::Vec<Extension>,
 }
-/// A new acknowledgment timeout for a delivery that is still being processed.
+/// A new acknowledgment timeout for a delivery that is still being processed. The delivery may have timed out,
+/// unless its change was delivered again. Later changes of its key in the same pull get at least as long.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Extension {
     #[prost(string, tag = "1")]
@@ -1796,7 +1797,8 @@ pub mod consumers_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
         /// Creates the consumer. Does nothing if it already exists with the same configuration, and fails with
-        /// CONSUMER_EXISTS if the configuration differs.
+        /// CONSUMER_EXISTS if the configuration differs. Replaces a consumer whose keyspace was purged, unless that
+        /// keyspace was lost or has been restored.
         #[prost(message, tag = "2")]
         Create(super::ConsumerSpec),
         /// Moves the consumer to the position in `from`.
@@ -1839,7 +1841,7 @@ pub struct ConsumerSpec {
     /// the keyspace has shards. 0 means 8, or the number of shards if that is smaller.
     #[prost(uint32, tag = "6")]
     pub slices: u32,
-    /// The number of attempts after which a change becomes a dead letter. 0 means 12.
+    /// The number of tries after which a change becomes a dead letter. 0 means 12.
     #[prost(uint32, tag = "7")]
     pub tries: u32,
     /// The register keyspace that stores dead letters, each for 30 days. If empty, a failed change is retried
@@ -4366,7 +4368,7 @@ pub struct StatusReply {
     #[prost(string, repeated, tag = "61")]
     pub table_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A warning with advice for each keyspace whose restore has not finished, and for each consumer that may have
-    /// skipped changes after a restore.
+    /// skipped changes after a restore or whose keyspace was dropped.
     #[prost(string, repeated, tag = "62")]
     pub restore_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A warning with advice for each keyspace that was dropped because a topology file did not list it, until its data
