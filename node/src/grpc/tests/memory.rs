@@ -261,7 +261,7 @@ async fn requests_that_wait_for_other_nodes_leave_memory_for_eventual_requests()
     let stuck = RequestMemory::new(charge);
     assert!(stuck.try_set_aside(Awaited::Regions));
     let mut strong = large_put();
-    strong.options.get_or_insert_default().level = v1::Level::Strong.into();
+    strong.options.get_or_insert_default().level = Level::Strong.into();
     assert_eq!(
         outcomes_on_pipe(&node, RequestBody::Put(strong)).await,
         ["OVERLOADED", "ok"]
