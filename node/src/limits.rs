@@ -645,14 +645,20 @@ pub const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
 /// The store is idle enough for a compaction if fewer than this many bytes were written since the last check.
 pub const QUIET_BYTES: u64 = 16 << 20;
 
-/// The storage engine remembers a range without records, a *gap*, if passing its deletions takes this long. Skipping it costs a seek.
-pub(crate) const GAP_TIME_MIN: Duration = Duration::from_micros(200);
+/// The storage engine remembers a range without records, a *gap*, if passing it costs a scan as much as this many deletions.
+pub(crate) const GAP_COST_MIN: usize = 64;
 
-/// The memory for gaps, in bytes. It holds about ten thousand gaps with short keys.
+/// The cost of the seek after a gap, in deletions.
+pub(crate) const GAP_SEEK_COST: usize = 16;
+
+/// The engine marks one in this many deletions, to tell which parts of a split gap are worth keeping. It is a power of two.
+pub(crate) const GAP_MARK_SPACING: u32 = 64;
+
+/// The most marks that a scan adds between two records, so that one large gap does not displace the others.
+pub(crate) const GAP_MARKS_MAX: usize = 4096;
+
+/// The memory for gaps and their marks, in bytes. It holds about ten thousand gaps with short keys.
 pub(crate) const GAPS_BYTES_MAX: usize = 4 << 20;
-
-/// How often writes may split a gap before its parts are discarded. Each part costs a scan a seek, and most parts have no deletions.
-pub(crate) const GAP_SPLITS_MAX: u8 = 8;
 
 // --- the cluster
 

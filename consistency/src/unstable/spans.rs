@@ -1,4 +1,4 @@
-//! A cache of facts about ranges of storage keys. The core and the storage engine keep their ranges of deleted rows in it.
+//! A cache of facts about ranges of storage keys. The core keeps its ranges of deleted rows in it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,46 +1,50 @@
 //! Remembers ranges of the family `Data` that hold only deletions, so that a scan need not step over them again.
 //!
-//! A tree keeps a deletion and the versions that it hides until a compaction drops them, and its iterator reads them all. A *gap* is a range
-//! without a record. A scan opens iterators only between the gaps. The tree does not report the entries that an iterator has passed, so the
-//! scan finds a gap by the time that it takes. Time decides only which ranges are remembered, and never a result.
+//! A tree keeps a deletion until a compaction drops it, and its iterator reads them all. A *gap* is a range without a record. A scan opens
+//! iterators only between the gaps. If the way from one record to the next was costly, the scan turns that range into gaps.
+//!
+//! `gaps/set.rs` holds the gaps, and decides which of them are worth their memory.
 //!
 //! # Invariant
 //!
-//! A gap is empty in every snapshot from [`Gap::since`] on:
+//! A gap is empty in every snapshot that may skip it:
 //!
 //! - A batch removes its keys from the gaps before it becomes visible.
-//! - A range becomes a gap only if it is empty in a snapshot, and no batch has written to it since that snapshot. The range is registered as
-//!   the *candidate* while no batch is being inserted, so every batch is either in the snapshot or sees the candidate.
+//! - A new gap is first *proposed*, and no scan skips it yet. It is then read in a snapshot that has every batch that began before the
+//!   proposal. Each put is therefore either found by that read, or removes its own key.
+//! - Earlier snapshots do not skip the new gap.
+
+mod set;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, TryLockError};
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::port::Family;
-use hansa_consistency::unstable::spans::{Span, Spans};
-use lsm_tree::{KvPair, SeqNo, Slice};
+use lsm_tree::{SeqNo, Slice};
 
+use self::set::{GapSet, Marks};
 use super::Db;
-use super::read::Snapshot;
-use crate::limits::{GAP_SPLITS_MAX, GAP_TIME_MIN, GAPS_BYTES_MAX};
+use super::read::{LastWrite, Snapshot};
+use crate::limits::{GAP_COST_MIN, GAP_SEEK_COST};
 use crate::lock::lock;
 use crate::store::StoreError;
 use crate::store::raw::{Visit, taken};
 
-type Pairs<'a> = Box<dyn Iterator<Item = Result<KvPair, StoreError>> + 'a>;
+type LastWrites<'a> = Box<dyn Iterator<Item = Result<LastWrite, StoreError>> + 'a>;
 
 /// A snapshot of a tree.
 trait TreeView: Sized {
     fn seqno(&self) -> SeqNo;
 
-    fn open(&self, keys: &Range<Bytes>, order: Order) -> Result<Pairs<'_>, StoreError>;
+    /// The sequence numbers of the snapshots that are in use, in ascending order.
+    fn seqnos_in_use(&self) -> Vec<SeqNo>;
 
-    /// Calls `register` while no batch is being inserted, and returns a snapshot with all earlier batches.
-    fn newest(&self, register: impl FnOnce()) -> Self;
+    fn open(&self, keys: &Range<Bytes>, order: Order) -> LastWrites<'_>;
 
-    fn now(&self) -> Instant;
+    /// A snapshot with every batch that has called [`Gaps::note_puts`].
+    fn newest(&self) -> Self;
 }
 
 struct DataView<'a> {
@@ -53,23 +57,21 @@ impl TreeView for DataView<'_> {
         self.snapshot.seqno
     }
 
-    fn open(&self, keys: &Range<Bytes>, order: Order) -> Result<Pairs<'_>, StoreError> {
-        let (from, to) = (&keys.start[..], Some(&keys.end[..]));
-        let pairs = self.db.range(&self.snapshot, Family::Data, from, to, order);
-        Ok(Box::new(pairs))
+    fn seqnos_in_use(&self) -> Vec<SeqNo> {
+        self.db.snapshots.seqnos_in_use()
     }
 
-    fn newest(&self, register: impl FnOnce()) -> Self {
+    fn open(&self, keys: &Range<Bytes>, order: Order) -> LastWrites<'_> {
+        let (db, from, to) = (self.db, &keys.start[..], Some(&keys.end[..]));
+        Box::new(db.last_writes(&self.snapshot, Family::Data, from, to, order))
+    }
+
+    fn newest(&self) -> Self {
         let _buffers = lock(&self.db.buffers);
-        register();
         DataView {
             db: self.db,
             snapshot: self.db.snapshots.newest(),
         }
-    }
-
-    fn now(&self) -> Instant {
-        Instant::now()
     }
 }
 
@@ -92,44 +94,19 @@ impl Db {
     }
 }
 
-#[derive(Clone, Debug)]
-struct Gap {
-    /// The sequence number of the oldest snapshot that may skip the gap.
-    since: SeqNo,
-    /// The writes that have split the gap since it was found.
-    splits: u8,
-}
-
-/// The range that a scan is checking.
-struct Candidate {
-    keys: Range<Bytes>,
-    is_written: bool,
-}
-
 #[derive(Default)]
-struct State {
-    gaps: Spans<Gap>,
-    candidate: Option<Candidate>,
+pub(super) struct Gaps {
+    /// Held by the one scan that is checking its proposed gaps. No scan waits for it.
+    learner: Mutex<()>,
+    set: Mutex<GapSet>,
 }
-
-#[derive(Default)]
-pub(super) struct Gaps(Mutex<State>);
 
 impl Gaps {
     /// Removes the keys that a batch puts from the gaps. The caller holds the lock of the write buffers until the batch is visible.
     pub(super) fn note_puts<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
-        let mut state = lock(&self.0);
-        if state.gaps.is_empty() && state.candidate.is_none() {
-            return;
-        }
+        let mut set = lock(&self.set);
         for key in keys {
-            if let Some(it) = &mut state.candidate {
-                it.is_written |= it.keys.start[..] <= *key && *key < it.keys.end[..];
-            }
-            state.gaps.split(key, GAPS_BYTES_MAX, |gap| {
-                gap.splits += 1;
-                gap.splits <= GAP_SPLITS_MAX
-            });
+            set.remove_key(key);
         }
     }
 
@@ -140,136 +117,96 @@ impl Gaps {
         order: Order,
         visit: &mut Visit<'_>,
     ) -> Result<(), StoreError> {
-        let mut cursor = Cursor::new(self, view, keys.clone(), order);
-        let mut last: Option<Slice> = None;
-        loop {
-            let (pair, is_costly) = cursor.step()?;
-            if is_costly {
-                let (last, next) = (last.as_ref(), pair.as_ref().map(|it| &it.0));
-                let (low, high) = match order.is_descending() {
-                    true => (next, last),
-                    false => (last, next),
+        let (mut rest, mut last) = (keys.clone(), None::<Slice>);
+        // Both describe the way since the last record.
+        let (mut cost, mut marks) = (0_usize, Marks::default());
+        while !rest.is_empty() {
+            let part = self.take_part(&mut rest, order, view.seqno());
+            if part.is_empty() {
+                cost += 1;
+                continue;
+            }
+            for write in view.open(&part, order) {
+                let (key, value) = write?;
+                let Some(value) = value else {
+                    cost += 1;
+                    marks.offer(key);
+                    continue;
                 };
-                let start = low.map(|it| Order::Descending.position_of(it));
-                let end = high.map(|it| Order::Ascending.position_of(it));
-                let start = start.unwrap_or_else(|| keys.start.clone());
-                self.learn(view, start..end.unwrap_or_else(|| keys.end.clone()))?;
+                if cost >= GAP_COST_MIN {
+                    let passed = between(keys, order, last.as_ref(), Some(&key));
+                    self.learn(view, &passed, &marks)?;
+                }
+                if visit(&key, taken(value)).is_break() {
+                    return Ok(());
+                }
+                (last, cost, marks) = (Some(key), 0, Marks::default());
             }
-            let Some((key, value)) = pair else {
-                return Ok(());
-            };
-            if visit(&key, taken(value)).is_break() {
-                return Ok(());
-            }
-            last = Some(key);
+            cost += GAP_SEEK_COST;
         }
-    }
-
-    /// Reads a range again, and remembers it if it is still empty and costly. A step that only waited for the disk is not costly twice.
-    fn learn(&self, view: &impl TreeView, keys: Range<Bytes>) -> Result<(), StoreError> {
-        let mut is_registered = false;
-        let view = view.newest(|| {
-            let mut state = lock(&self.0);
-            is_registered = keys.start < keys.end && state.candidate.is_none();
-            if is_registered {
-                state.candidate = Some(Candidate {
-                    keys: keys.clone(),
-                    is_written: false,
-                });
-            }
-        });
-        if !is_registered {
-            return Ok(());
-        }
-        let step = Cursor::new(self, &view, keys.clone(), Order::Ascending).step();
-        let mut state = lock(&self.0);
-        let is_unwritten = state.candidate.take().is_some_and(|it| !it.is_written);
-        let (pair, is_costly) = step?;
-        if is_unwritten && pair.is_none() && is_costly {
-            let value = Gap {
-                since: view.seqno(),
-                splits: 0,
-            };
-            let merge = |gap: &mut Gap, other: &Gap| gap.since = gap.since.max(other.since);
-            state
-                .gaps
-                .insert(Span { keys, value }, GAPS_BYTES_MAX, merge);
+        if cost >= GAP_COST_MIN {
+            self.learn(view, &between(keys, order, last.as_ref(), None), &marks)?;
         }
         Ok(())
     }
 
-    /// The first gap in a range that a snapshot may skip.
-    fn first_in(&self, keys: &Range<Bytes>, order: Order, seqno: SeqNo) -> Option<Range<Bytes>> {
-        let state = lock(&self.0);
-        let mut gaps = order.arrange(state.gaps.overlapping(keys));
-        let gap = gaps.find(|it| it.value.since <= seqno)?;
-        Some(gap.keys.clone())
+    /// Returns the keys before the first gap that a snapshot may skip, and leaves the keys after that gap in `rest`.
+    fn take_part(&self, rest: &mut Range<Bytes>, order: Order, seqno: SeqNo) -> Range<Bytes> {
+        let keys = std::mem::take(rest);
+        let Some(gap) = lock(&self.set).first_in(&keys, order, seqno) else {
+            return keys;
+        };
+        let (below, above) = (keys.start..gap.start, gap.end..keys.end);
+        let (part, after) = match order.is_descending() {
+            true => (above, below),
+            false => (below, above),
+        };
+        *rest = after;
+        part
+    }
+
+    /// Covers a range that a scan has found empty with gaps, except for the keys that have been put since the scan's snapshot.
+    fn learn(
+        &self,
+        view: &impl TreeView,
+        keys: &Range<Bytes>,
+        marks: &Marks,
+    ) -> Result<(), StoreError> {
+        let _learner = match self.learner.try_lock() {
+            Ok(guard) => guard,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return Ok(()),
+        };
+        let snapshots = view.seqnos_in_use();
+        lock(&self.set).unite(keys, &snapshots);
+        let proposed = lock(&self.set).propose(keys, marks);
+        let view = view.newest();
+        for part in proposed {
+            for write in view.open(&part, Order::Ascending) {
+                if let (key, Some(_)) = write? {
+                    lock(&self.set).remove_key(&key);
+                }
+            }
+            lock(&self.set).confirm(&part, view.seqno());
+        }
+        Ok(())
     }
 }
 
-/// Reads the records of a range, and skips its gaps.
-struct Cursor<'a, V> {
-    gaps: &'a Gaps,
-    view: &'a V,
+/// The keys between two consecutive records of a scan of `keys`. `None` stands for the start or the end of the scan.
+fn between(
+    keys: &Range<Bytes>,
     order: Order,
-    /// The records before the next gap.
-    pairs: Option<Pairs<'a>>,
-    /// Whether a gap follows `pairs`.
-    is_before_gap: bool,
-    /// The keys after that gap.
-    rest: Range<Bytes>,
-}
-
-impl<'a, V: TreeView> Cursor<'a, V> {
-    fn new(gaps: &'a Gaps, view: &'a V, keys: Range<Bytes>, order: Order) -> Cursor<'a, V> {
-        Cursor {
-            gaps,
-            view,
-            order,
-            pairs: None,
-            is_before_gap: false,
-            rest: keys,
-        }
-    }
-
-    /// Returns the next record. Also returns whether reaching it took long, or passed several gaps that could be one.
-    fn step(&mut self) -> Result<(Option<KvPair>, bool), StoreError> {
-        let (began, mut skipped) = (self.view.now(), 0_usize);
-        let pair = loop {
-            if let Some(pair) = self.pairs.as_mut().and_then(Iterator::next) {
-                break Some(pair?);
-            }
-            self.pairs = None;
-            skipped += usize::from(std::mem::take(&mut self.is_before_gap));
-            if self.rest.start >= self.rest.end {
-                break None;
-            }
-            self.open_next()?;
-        };
-        let is_slow = self.view.now().duration_since(began) >= GAP_TIME_MIN;
-        Ok((pair, is_slow || skipped > 1))
-    }
-
-    fn open_next(&mut self) -> Result<(), StoreError> {
-        let (view, rest) = (self.view, std::mem::take(&mut self.rest));
-        let gap = self.gaps.first_in(&rest, self.order, view.seqno());
-        self.is_before_gap = gap.is_some();
-        let keys = match gap {
-            None => rest,
-            Some(gap) if self.order.is_descending() => {
-                self.rest = rest.start..gap.start;
-                gap.end..rest.end
-            }
-            Some(gap) => {
-                self.rest = gap.end..rest.end;
-                rest.start..gap.start
-            }
-        };
-        if keys.start < keys.end {
-            self.pairs = Some(view.open(&keys, self.order)?);
-        }
-        Ok(())
-    }
+    last: Option<&Slice>,
+    next: Option<&Slice>,
+) -> Range<Bytes> {
+    let (low, high) = match order.is_descending() {
+        true => (next, last),
+        false => (last, next),
+    };
+    let start = low.map(|it| Order::Descending.position_of(it));
+    let end = high.map(|it| Order::Ascending.position_of(it));
+    start.unwrap_or_else(|| keys.start.clone())..end.unwrap_or_else(|| keys.end.clone())
 }
 
 #[cfg(test)]

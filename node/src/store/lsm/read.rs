@@ -35,6 +35,9 @@ const RUN_GAP_BYTES_MAX: u32 = 4096;
 /// replaced since then stay on disk. No read of one page takes that long.
 pub(super) const OUTLIVED_BUFFERS_MAX: u64 = 16;
 
+/// A key with its value, or with `None` for a deletion.
+pub(super) type LastWrite = (Slice, Option<Slice>);
+
 /// The store at one moment.
 pub(super) struct Snapshot {
     /// The snapshot shows the writes with a lower sequence number.
@@ -71,6 +74,13 @@ impl Snapshots {
         let (newest, earlier) = &mut *lock(&self.0);
         earlier.retain(is_in_use);
         earlier.front().unwrap_or(newest).seqno
+    }
+
+    /// The sequence numbers of the newest snapshot and of the others that are in use, in ascending order.
+    pub(super) fn seqnos_in_use(&self) -> Vec<SeqNo> {
+        let (newest, earlier) = &*lock(&self.0);
+        let in_use = earlier.iter().filter(|it| is_in_use(it));
+        in_use.chain([newest]).map(|it| it.seqno).collect()
     }
 
     fn add(&self, snapshot: Snapshot) {
@@ -183,12 +193,28 @@ impl Db {
         to: Option<&[u8]>,
         order: Order,
     ) -> impl Iterator<Item = Result<KvPair, StoreError>> + use<'a> {
+        let writes = self.last_writes(snapshot, family, from, to, order);
+        writes.filter_map(|it| it.map(|(key, value)| Some(key).zip(value)).transpose())
+    }
+
+    /// Like [`Db::range`], but includes the deletions.
+    pub(super) fn last_writes<'a>(
+        &'a self,
+        snapshot: &'a Snapshot,
+        family: Family,
+        from: &[u8],
+        to: Option<&[u8]>,
+        order: Order,
+    ) -> impl Iterator<Item = Result<LastWrite, StoreError>> + use<'a> {
         let (sources, keys) = (snapshot.sources(family), Keys::new(from, to));
         let mut writes = sources.scan(&self.files, &keys, order, snapshot.seqno);
-        let mut next = move || {
-            let put = writes.find(|it| !it.as_ref().is_ok_and(|it| it.is_tombstone()));
-            let put = put.transpose().map_err(|it| read_failure(family, it));
-            put.map(|it| it.map(|it| (it.key.user_key, it.value)))
+        let mut next = move || -> Result<Option<LastWrite>, StoreError> {
+            let write = writes.next().transpose();
+            let write = write.map_err(|it| read_failure(family, it))?;
+            Ok(write.map(|it| {
+                let is_put = !it.is_tombstone();
+                (it.key.user_key, is_put.then_some(it.value))
+            }))
         };
         std::iter::from_fn(move || self.watched(&mut next).transpose())
     }
