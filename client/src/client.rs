@@ -166,6 +166,7 @@ impl Client {
                 .is_none_or(|name| self.may_use_region(name));
             (may_use_region && health.role != EndpointRole::Gone).then_some(Candidate {
                 index,
+                region: health.region,
                 home,
                 round_trip: health.round_trip,
                 down: health.down
