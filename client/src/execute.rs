@@ -87,8 +87,8 @@ pub(crate) struct CallProgress {
     pub(crate) queued: AtomicBool,
     /// Whether the call is waiting for a slot on a connection.
     awaits_slot: AtomicBool,
-    /// The latest error of each unreachable endpoint, by endpoint index.
-    unreached: Mutex<BTreeMap<usize, String>>,
+    /// The latest error of each endpoint that could not serve the call, by endpoint index.
+    failures: Mutex<BTreeMap<usize, Error>>,
     /// The request ID of the attempts. Its node is that of the first attempt that may have been applied, or else that
     /// of the latest attempt.
     named: Mutex<Option<Unfinished>>,
@@ -125,24 +125,40 @@ impl CallProgress {
         }
     }
 
-    fn not_reached(&self, index: usize, error: &Error) {
-        if error.kind() == ErrorKind::Unreachable {
-            let mut unreached = self
-                .unreached
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            unreached.insert(index, error.message().to_owned());
+    fn failures(&self) -> MutexGuard<'_, BTreeMap<usize, Error>> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an error that describes the endpoint. An error about the request, such as `RESIDENCY`, would hide that the endpoints
+    /// that can serve the request are down.
+    fn record_failure(&self, index: usize, error: &Error) {
+        let describes_endpoint = matches!(
+            error.kind(),
+            ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Overloaded
+        );
+        if describes_endpoint || error.reason() == "WRONG_ENDPOINT" {
+            self.failures().insert(index, error.clone());
         }
     }
 
-    /// Lists the unreachable endpoints and their errors. Empty if no attempt has ended.
+    /// Lists the errors of the endpoints. Empty if no attempt has ended.
     fn tried(&self) -> String {
-        let unreached = self
-            .unreached
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let all: Vec<&str> = unreached.values().map(String::as_str).collect();
+        let failures = self.failures();
+        let all: Vec<&str> = failures.values().map(Error::message).collect();
         all.join("; ")
+    }
+
+    /// The error for a call whose last attempt, at `url`, did not reach a node. The answer of another endpoint is more informative.
+    fn unreachable_error(&self, url: &str, attempts: u32) -> Error {
+        let is_answer = |it: &&Error| it.kind() != ErrorKind::Unreachable;
+        let answer = self.failures().values().find(is_answer).cloned();
+        match answer {
+            Some(error) => {
+                let answered_at = error.endpoint().to_owned();
+                error.at(&answered_at, attempts)
+            }
+            None => Error::unreachable(self.tried()).at(url, attempts),
+        }
     }
 
     /// The error for a call that has reached its deadline.
@@ -240,10 +256,10 @@ pub(crate) async fn execute(
             Ok(reply) => return Ok(reply),
             Err(failed) => failed,
         };
-        progress.not_reached(index, &error);
         let unknown = progress.unknown.load(Ordering::Relaxed);
         let is_blocked_by_residency = execution.is_blocked_by_residency(index, &error);
         let error = error.at(&endpoint.url, attempt);
+        progress.record_failure(index, &error);
         if execution.leaves_region(index, &error) {
             continue;
         }
@@ -275,9 +291,7 @@ pub(crate) async fn execute(
         {
             // Prefer `CURSOR_TOO_OLD`, or an endpoint that is down would hide that error forever.
             return Err(too_old.unwrap_or_else(|| match error.kind() {
-                ErrorKind::Unreachable => {
-                    Error::unreachable(progress.tried()).at(&endpoint.url, attempt)
-                }
+                ErrorKind::Unreachable => progress.unreachable_error(&endpoint.url, attempt),
                 _ => error,
             }));
         }

@@ -35,7 +35,7 @@ use std::time::{Duration, SystemTime};
 
 use hansa_certs::chain::Chain;
 use hansa_client::admin::StatusReply;
-use hansa_client::{Admin, Builder, Certs, Client, Error, Session, split_endpoint};
+use hansa_client::{Admin, Builder, Certs, Client, Error, ErrorKind, Session, split_endpoint};
 use hansa_node::health::{Answer, Health};
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
@@ -179,16 +179,17 @@ pub(crate) fn cluster_health(replies: &[EndpointReply<StatusReply>], stale: Dura
 /// Returns the successful replies.
 ///
 /// # Errors
-/// The last error, if no endpoint responded.
+/// The last error, if no endpoint succeeded. An error that a node has sent takes precedence.
 pub(crate) fn answered<T>(answers: Vec<EndpointReply<T>>) -> Result<Vec<T>, Failure> {
-    let (mut said, mut last) = (Vec::new(), None);
+    let (mut said, mut errors) = (Vec::new(), Vec::new());
     for (_, answer) in answers {
         match answer {
             Ok(reply) => said.push(reply),
-            Err(error) => last = Some(error),
+            Err(error) => errors.push(error),
         }
     }
-    match last {
+    let is_from_node = |it: &Error| it.kind() != ErrorKind::Unreachable;
+    match errors.into_iter().max_by_key(is_from_node) {
         Some(error) if said.is_empty() => Err(error.into()),
         _ => Ok(said),
     }

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 
 use super::Builder;
 use crate::admin::{Admin, Standing, StatusReply, TopologyReply};
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 
 /// A node that has responded.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// If no node responds, returns the error of the first URL.
+    /// If no node responds, returns the first error, and prefers an error that a node has sent.
     #[doc(hidden)]
     pub async fn find_nodes(
         &self,
@@ -130,7 +130,7 @@ impl FoundNodes {
     }
 }
 
-/// Contacts all URLs concurrently. Returns the nodes that respond, in the same order, and the first error.
+/// Contacts all URLs concurrently. Returns the nodes that respond, in the same order, and the most informative error.
 async fn contact_all(
     builder: &Builder,
     urls: &[String],
@@ -144,14 +144,15 @@ async fn contact_all(
     }
     let mut outcomes = calls.join_all().await;
     outcomes.sort_by_key(|(index, _)| *index);
-    let (mut responding, mut first_error) = (Vec::new(), None);
+    let (mut responding, mut errors) = (Vec::new(), Vec::new());
     for (_, outcome) in outcomes {
         match outcome {
             Ok(node) => responding.push(node),
-            Err(error) => first_error = first_error.or(Some(error)),
+            Err(error) => errors.push(error),
         }
     }
-    (responding, first_error)
+    let is_unreachable = |it: &Error| it.kind() == ErrorKind::Unreachable;
+    (responding, errors.into_iter().min_by_key(is_unreachable))
 }
 
 async fn contact(

@@ -146,6 +146,26 @@ async fn an_endpoint_in_the_wrong_region_is_rejected() {
 }
 
 #[tokio::test]
+async fn the_error_of_a_node_is_preferred_to_an_unreachable_endpoint() {
+    let mut cluster = Cluster::start(&["local", "eu-central"]).unwrap();
+    let (running, stopped) = (cluster.nodes[0].url(), cluster.nodes[1].url());
+    cluster.nodes[1].stop();
+    let client = Client::builder()
+        .endpoint("us-east", running.clone())
+        .endpoint("eu-central", stopped)
+        .build()
+        .await
+        .unwrap();
+    let error = client.put("profiles", "k", "v").await.unwrap_err();
+    assert_eq!(
+        (error.reason(), error.applied()),
+        ("WRONG_ENDPOINT", Applied::No)
+    );
+    assert_eq!(error.endpoint(), running);
+    assert!(error.message().contains("region `local`"), "{error}");
+}
+
+#[tokio::test]
 async fn invalid_settings_are_rejected() {
     let with = |url: &str| Client::builder().endpoint_anywhere(url);
     for builder in [
