@@ -4,6 +4,7 @@
 //! builder, and `discovery.rs` can add the cluster's other nodes. The crate documentation describes routing and
 //! retries.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
@@ -259,6 +260,8 @@ pub struct Builder {
 
 impl Builder {
     /// Sets the home region. The client tries endpoints in this region first.
+    ///
+    /// [`build`](Builder::build) logs a warning through `tracing` if nodes answer, but none of them is in this region.
     pub fn region(mut self, name: impl Into<String>) -> Builder {
         self.home = Some(name.into());
         self
@@ -441,6 +444,9 @@ impl Builder {
             let (inner, shared) = (Arc::downgrade(&client.0), Arc::clone(client.shared()));
             tokio::spawn(discovery.run(inner, shared, every, outcome));
         }
+        if let Some(warning) = client.home_region_warning() {
+            tracing::warn!("{warning}");
+        }
         Ok(client)
     }
 
@@ -508,6 +514,26 @@ impl Builder {
 }
 
 impl Client {
+    /// Returns a warning if the regions of some endpoints are known, and the home region is not among them. This is not an error, because
+    /// the nodes of the home region may only be down.
+    pub(crate) fn home_region_warning(&self) -> Option<String> {
+        let home = self.0.home.as_ref()?;
+        let endpoints = self.all_endpoints();
+        let regions: BTreeSet<String> = endpoints
+            .iter()
+            .filter_map(|it| it.health().region)
+            .collect();
+        if regions.is_empty() || regions.contains(home) {
+            return None;
+        }
+        let regions: Vec<String> = regions.into_iter().collect();
+        Some(format!(
+            "no endpoint in the home region `{home}` has answered; the other endpoints are in {}. Check the \
+             spelling of the region, and that its nodes are running",
+            regions.join(", ")
+        ))
+    }
+
     /// Connects to all endpoints that calls may use, and waits for their handshakes. Stops waiting at the first
     /// handshake from the home region, or shortly after the first handshake from any region. The remaining attempts
     /// continue in the background, so their round-trip times are known before a failover.

@@ -166,6 +166,21 @@ async fn the_error_of_a_node_is_preferred_to_an_unreachable_endpoint() {
 }
 
 #[tokio::test]
+async fn a_misspelled_home_region_causes_a_warning() {
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    let plain = Client::builder().endpoint_anywhere(cluster.nodes[0].url());
+    let misspelled = plain.clone().region("eu-centrl").build().await.unwrap();
+    let warning = misspelled.home_region_warning().unwrap();
+    assert!(
+        warning.contains("`eu-centrl`") && warning.contains("are in eu-central"),
+        "{warning}"
+    );
+    for builder in [plain.clone().region("eu-central"), plain] {
+        assert_eq!(builder.build().await.unwrap().home_region_warning(), None);
+    }
+}
+
+#[tokio::test]
 async fn invalid_settings_are_rejected() {
     let with = |url: &str| Client::builder().endpoint_anywhere(url);
     for builder in [
