@@ -53,6 +53,7 @@ use crate::args::{Cli, Command};
 use crate::commands::cluster::{admin, keyspace, node, region, repair, site, topology};
 use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
+use crate::commands::data::dynamodb::DynamodbCommand;
 use crate::commands::data::kv::args::KvOptions;
 use crate::commands::data::{audience, backup, changes, conflicts, consumer, dynamodb, index, kv};
 use crate::commands::local::{config, demo, salvage, serve, wan};
@@ -115,6 +116,10 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
     })
     | Command::Changes(ChangesArgs {
         following: StreamOptions { region, .. },
+        ..
+    })
+    | Command::Dynamodb(ClusterCommandArgs {
+        command: DynamodbCommand::Import { region, .. },
         ..
     }) = &mut cli.command
     {

@@ -19,6 +19,7 @@ use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
+use crate::terminal::parse::word;
 
 /// The catalog has few partition keys.
 pub(crate) const CATALOG_SHARDS: u16 = 1;
@@ -46,6 +47,9 @@ Example:
         table: String,
         /// Directory that contains manifest-files.json and data/, or AWSDynamoDB/ with one export
         directory: PathBuf,
+        /// Home region of the client; its endpoints are tried first. The items of a regional table are written in this region
+        #[arg(long, value_parser = word, env = "HANSA_REGION")]
+        region: Option<String>,
     },
 }
 
@@ -69,9 +73,11 @@ pub(crate) async fn run(args: &ClusterCommandArgs<DynamodbCommand>) -> Result<Co
     let output = Output::new(args.printing.format);
     match &args.command {
         DynamodbCommand::Init(options) => init(&args.reach, options, output).await,
-        DynamodbCommand::Import { table, directory } => {
-            import::run(&args.reach, table, directory, output).await
-        }
+        DynamodbCommand::Import {
+            table,
+            directory,
+            region,
+        } => import::run(&args.reach, region.as_deref(), table, directory, output).await,
     }
 }
 

@@ -536,3 +536,16 @@ fn import_applies_all_lines_before_a_bad_line_of_a_pipe() {
     assert!(err(&import).contains("300 applied"), "{}", err(&import));
     assert_eq!(world.cluster.executed(), 300);
 }
+
+#[test]
+fn dynamodb_import_uses_the_given_region() {
+    for region in ["us-east", "eu-central"] {
+        let world = World::new();
+        let data = world.folder.path().join("export/data");
+        std::fs::create_dir_all(&data).unwrap();
+        std::fs::write(data.join("items.json.gz"), "").unwrap();
+        let import = world.run(&["dynamodb", "import", "Orders", "export", "--region", region]);
+        assert!(err(&import).contains("does not exist"), "{}", err(&import));
+        assert_eq!(world.cluster.seen()[0].node, format!("{region}-1"));
+    }
+}

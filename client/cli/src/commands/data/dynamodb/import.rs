@@ -80,6 +80,7 @@ fn level_of(target: &ImportTarget) -> Consistency {
 
 pub(super) async fn run(
     reach: &ConnectionOptions,
+    region: Option<&str>,
     table: &str,
     directory: &Path,
     output: Output,
@@ -89,7 +90,7 @@ pub(super) async fn run(
         output
             .remark("warning: the directory has no manifests, so missing files cannot be detected");
     }
-    let client = client_in(reach, None, false).await?;
+    let client = client_in(reach, region, false).await?;
     let mut import = Import {
         target: target(&client, table).await?,
         client,
