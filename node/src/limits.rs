@@ -303,7 +303,7 @@ pub const HOT_KEYS_COUNTED: usize = 64;
 /// The number of hot keys that are reported.
 pub const HOT_KEYS_SHOWN: usize = 10;
 
-/// A request that takes this long is logged. A strong request between continents takes about a fifth of this time.
+/// The default of the setting `slow_request`. A strong request between continents takes about a fifth of this time.
 pub const SLOW_REQUEST: Duration = Duration::from_secs(1);
 
 /// At most one slow request is logged in this interval.

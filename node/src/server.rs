@@ -689,6 +689,7 @@ impl ServiceParts<'_> {
             metrics,
             defaults,
             traces,
+            self.settings.slow_request,
             safeguards,
         )
     }

@@ -76,7 +76,7 @@ use crate::access::rules::Rules;
 use crate::defaults::DefaultLevels;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
-use crate::limits::DEADLINE_GRACE;
+use crate::limits::{DEADLINE_GRACE, SLOW_REQUEST};
 use crate::metrics::Metrics;
 use crate::settings::{LiveNames, Names};
 use crate::traces::Traces;
@@ -127,6 +127,7 @@ impl Service {
             metrics,
             defaults,
             traces,
+            SLOW_REQUEST,
             Safeguards::default(),
         )
     }
@@ -140,6 +141,7 @@ impl Service {
         metrics: Arc<Metrics>,
         defaults: DefaultLevels,
         traces: Traces,
+        slow_request: Duration,
         safeguards: Safeguards,
     ) -> Arc<Service> {
         let admin = AdminState::new(&driver);
@@ -156,7 +158,7 @@ impl Service {
             started: Instant::now(),
             is_joining,
             base,
-            requests: RequestState::new(traces),
+            requests: RequestState::new(traces, slow_request),
             kv: KvState::new(),
             streams: StreamState::default(),
             security,

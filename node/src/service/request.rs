@@ -44,6 +44,7 @@ mod slow;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use hansa_proto::v1;
 
@@ -69,12 +70,12 @@ pub(super) struct RequestState {
 }
 
 impl RequestState {
-    pub(super) fn new(traces: Traces) -> RequestState {
+    pub(super) fn new(traces: Traces, slow_request: Duration) -> RequestState {
         RequestState {
             serving: AtomicUsize::new(0),
             pipes: Streams::default(),
             incoming_links: Streams::default(),
-            slow: SlowLog::default(),
+            slow: SlowLog::new(slow_request),
             traces,
             tables: OnceLock::new(),
         }

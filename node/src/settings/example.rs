@@ -85,6 +85,9 @@ log_format = "text"
 # Log level: "off", "error", "warn", "info", "debug" or "trace".
 log_level = "info"
 
+# Duration from which the node logs a request as slow.
+slow_request = "1s"
+
 # URL of an OpenTelemetry collector, such as "http://127.0.0.1:4317", or "off".
 # The node sends one span for each traced request.
 traces = "off"

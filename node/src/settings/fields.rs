@@ -14,7 +14,7 @@ pub struct Field {
 }
 
 /// Every setting of a node.
-pub const FIELDS: [Field; 34] = [
+pub const FIELDS: [Field; 35] = [
     Field {
         name: "node",
         environment: "HANSA_NODE",
@@ -180,6 +180,12 @@ pub const FIELDS: [Field; 34] = [
         default: Some("info"),
         help: "Log level: `off`, `error`, `warn`, `info`, `debug` or `trace`. Also accepts a per-module filter such as \
                `hansa_node=debug,warn`.",
+    },
+    Field {
+        name: "slow_request",
+        environment: "HANSA_SLOW_REQUEST",
+        default: Some("1s"),
+        help: "Duration from which the node logs a request as slow. Use a whole number with `ms`, `s` or `m`.",
     },
     Field {
         name: "traces",

@@ -55,6 +55,8 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// The log filter, in the syntax of `tracing`.
     pub log_level: String,
+    /// A request that takes this long is logged.
+    pub slow_request: Duration,
     /// The OpenTelemetry collector that receives spans over gRPC, or `None` to disable tracing.
     pub traces: Option<String>,
     /// Whether server reflection is served.
@@ -438,6 +440,9 @@ pub(super) fn build(partial: &Partial, file: TopologySpec) -> Result<Settings, S
             .0,
         log_format: partial.parse("log_format", "use text or json")?,
         log_level: partial.parse::<LogFilter>("log_level", FILTER_ADVICE)?.0,
+        slow_request: partial
+            .parse::<Span>("slow_request", "use a duration such as 250ms or 1s")?
+            .0,
         traces: partial
             .parse::<Collector>("traces", "use http://host:port or off")?
             .0,

@@ -76,6 +76,7 @@ struct NodeFile {
     format_max: Option<toml::Value>,
     log_format: Option<String>,
     log_level: Option<String>,
+    slow_request: Option<String>,
     traces: Option<String>,
     reflection: Option<bool>,
     dial: Option<BTreeMap<String, String>>,
@@ -184,6 +185,7 @@ impl Partial {
         take("format_max", file.format_max.map(plain));
         take("log_format", file.log_format);
         take("log_level", file.log_level);
+        take("slow_request", file.slow_request);
         let switch = |on: bool| (if on { "on" } else { "off" }).to_owned();
         take("traces", file.traces);
         take("reflection", file.reflection.map(switch));

@@ -15,5 +15,6 @@ mod indexes;
 mod kv;
 mod nodes;
 mod ranges;
+mod slow_log;
 mod streams;
 mod types;

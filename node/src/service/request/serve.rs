@@ -247,6 +247,8 @@ impl Service {
                 level,
                 outcome,
                 took,
+                user: &call.principal.name,
+                request_id: options.and_then(|it| it.request_id.as_ref()),
             });
         }
         if let Some(context) = trace {

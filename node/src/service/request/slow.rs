@@ -4,11 +4,18 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::limits::{SLOW_LOG_INTERVAL, SLOW_REQUEST};
+use hansa_proto::v1;
 
-/// The time of the last log line, and the number of slow requests that were not logged since.
-#[derive(Debug, Default)]
-pub(crate) struct SlowLog(Mutex<(Option<Instant>, u64)>);
+use crate::limits::SLOW_LOG_INTERVAL;
+
+/// The log of slow requests.
+#[derive(Debug)]
+pub(crate) struct SlowLog {
+    /// A request that takes this long is slow.
+    threshold: Duration,
+    /// The time of the last log line, and the number of slow requests that were not logged since.
+    state: Mutex<(Option<Instant>, u64)>,
+}
 
 /// The logged properties of a request.
 #[derive(Clone, Copy, Debug)]
@@ -19,12 +26,22 @@ pub(crate) struct FinishedRequest<'a> {
     pub(crate) level: &'static str,
     pub(crate) outcome: &'static str,
     pub(crate) took: Duration,
+    /// The caller's name, as in the audit log.
+    pub(crate) user: &'a str,
+    pub(crate) request_id: Option<&'a v1::RequestId>,
 }
 
 impl SlowLog {
+    pub(super) fn new(threshold: Duration) -> SlowLog {
+        SlowLog {
+            threshold,
+            state: Mutex::default(),
+        }
+    }
+
     /// Logs a request if it was slow and the rate limit allows it.
     pub(in crate::service) fn note(&self, request: FinishedRequest<'_>) {
-        if request.took < SLOW_REQUEST {
+        if request.took < self.threshold {
             return;
         }
         let Some(unsaid) = self.try_log(Instant::now()) else {
@@ -36,7 +53,12 @@ impl SlowLog {
             level,
             outcome,
             took,
+            user,
+            request_id,
         } = request;
+        // The SDKs print a request ID in the same form.
+        let request_id =
+            request_id.map(|id| format!("{}-{}-{}", id.session, id.seq, id.issued_hlc));
         let keyspace = keyspace.unwrap_or("unknown");
         // Log the level as `consistency`, because the field `level` is the severity in JSON logs.
         let consistency = level;
@@ -46,6 +68,8 @@ impl SlowLog {
             consistency,
             outcome,
             ?took,
+            user,
+            request_id = request_id.as_deref(),
             unsaid,
             "slow"
         );
@@ -55,7 +79,7 @@ impl SlowLog {
     /// this request as skipped.
     fn try_log(&self, now: Instant) -> Option<u64> {
         // Ignore mutex poisoning: the time and the count are valid at every moment.
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (last, unsaid) = &mut *state;
         if last.is_some_and(|last| now.saturating_duration_since(last) < SLOW_LOG_INTERVAL) {
             *unsaid += 1;
@@ -72,7 +96,7 @@ mod tests {
 
     #[test]
     fn slow_log_writes_one_line_per_second_and_counts_skipped_requests() {
-        let (log, begun) = (SlowLog::default(), Instant::now());
+        let (log, begun) = (SlowLog::new(Duration::ZERO), Instant::now());
         let said = |after| log.try_log(begun + SLOW_LOG_INTERVAL * after / 4);
         assert_eq!(
             [0, 1, 3, 4, 5].map(said),

@@ -83,6 +83,9 @@ pub(crate) struct NodeArgs {
     /// Log level: off, error, warn, info, debug, trace, or a filter expression [env: HANSA_LOG_LEVEL] [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
+    /// Duration from which a request is logged as slow, such as 250ms [env: HANSA_SLOW_REQUEST] [default: 1s]
+    #[arg(long, value_name = "TIME")]
+    slow_request: Option<String>,
     /// URL of the OpenTelemetry collector that receives request traces, such as `http://host:4317`, or off [env:
     /// HANSA_TRACES] [default: off]
     #[arg(long, value_name = "URL|off")]
@@ -157,6 +160,7 @@ impl NodeArgs {
             ("format_max", &self.format_max),
             ("log_format", &self.log_format),
             ("log_level", &self.log_level),
+            ("slow_request", &self.slow_request),
             ("traces", &self.traces),
             ("certs", &self.certs),
             ("plain", &self.plain),
