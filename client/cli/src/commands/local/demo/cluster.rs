@@ -37,18 +37,18 @@ pub(crate) struct Cluster {
 /// Opens the `--data-dir`, which must have been created with the same options, or creates a temporary directory.
 fn open_files(args: &DemoArgs, shape: &Shape) -> Result<Files> {
     let Some(path) = &args.data_dir else {
-        return Files::temporary();
+        return Files::temporary("demo");
     };
     let secure = if args.secure { " --secure" } else { "" };
     let sites = match args.sites {
         0 => String::new(),
         count => format!(" --sites {count}"),
     };
-    Files::kept(
-        path,
-        shape,
-        &[args.engine.as_str(), secure, sites.as_str()].concat(),
-    )
+    let options = format!(
+        "--nodes-per-region {} --engine {}{secure}{sites}",
+        shape.nodes_per_region, args.engine
+    );
+    Files::kept("demo", path, &options)
 }
 
 impl Cluster {

@@ -10,11 +10,22 @@ use crate::commands::data::dynamodb::CATALOG_SHARDS;
 use crate::terminal::hint::quoted;
 
 /// The names, the shards and the quorums of the keyspaces.
-pub(super) const KEYSPACES: [(&str, u16, &str); 3] = [
+const KEYSPACES: [(&str, u16, &str); 3] = [
     (CATALOG_KEYSPACE, CATALOG_SHARDS, "global"),
     (DEFAULT_KEYSPACE, 8, "global"),
     (REGIONAL_KEYSPACE, 8, "region"),
 ];
+
+/// The tables of a topology file that define the keyspaces.
+pub(crate) fn keyspaces(replicas: u16) -> String {
+    let table = |(name, shards, quorum): (&str, u16, &str)| {
+        format!(
+            "\n[[keyspaces]]\nname = \"{name}\"\ntype = \"register\"\nreplicas = {replicas}\n\
+             shards = {shards}\nmixing = \"strong_only\"\nquorum = \"{quorum}\"\n"
+        )
+    };
+    KEYSPACES.map(table).concat()
+}
 
 /// The user for whom a demo with access rules suggests creating an access key.
 pub(super) const USER: &str = "dynamodb";

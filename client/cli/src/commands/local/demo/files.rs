@@ -37,12 +37,11 @@ const EMPTY_KEYSPACE_SHARDS: u16 = 8;
 /// A marker file that exists once the data set is loaded.
 const LOADED: &str = "dataset-loaded";
 
-/// The file that records the options with which a kept directory was created.
-const MADE_FOR: &str = "demo.txt";
-
-/// The directory of one demo.
+/// The directory of one run of `hansa demo` or `hansa dev`.
 #[derive(Debug)]
 pub(crate) struct Files {
+    /// The command that owns the directory: `demo` or `dev`.
+    command: &'static str,
     path: PathBuf,
     /// Dropping this deletes the directory and its contents.
     temporary: Option<TempDir>,
@@ -53,11 +52,13 @@ impl Files {
     ///
     /// # Errors
     /// If the directory cannot be created.
-    pub(crate) fn temporary() -> Result<Files> {
-        let made = tempfile::Builder::new().prefix("hansa-demo-").tempdir();
+    pub(crate) fn temporary(command: &'static str) -> Result<Files> {
+        let prefix = format!("hansa-{command}-");
+        let made = tempfile::Builder::new().prefix(&prefix).tempdir();
         let temporary = made
             .context("cannot create a temporary directory; specify a directory with --data-dir")?;
         Ok(Files {
+            command,
             path: temporary.path().to_owned(),
             temporary: Some(temporary),
         })
@@ -66,33 +67,29 @@ impl Files {
     /// A directory that is kept and reused by later runs.
     ///
     /// # Errors
-    /// If the directory cannot be created, or was created for a different number of nodes or a different engine. `engine` is followed
-    /// by the options `--secure` and `--sites`, if the demo has them.
-    pub(crate) fn kept(path: &Path, shape: &Shape, engine: &str) -> Result<Files> {
+    /// If the directory cannot be created, or was created by another command or with other `options`.
+    pub(crate) fn kept(command: &'static str, path: &Path, options: &str) -> Result<Files> {
         let refused = || format!("cannot use --data-dir {}", path.display());
         fs::create_dir_all(path).with_context(refused)?;
         let path = fs::canonicalize(path).with_context(refused)?;
-        let made_for = format!(
-            "--nodes-per-region {} --engine {engine}",
-            shape.nodes_per_region
-        );
-        let note = path.join(MADE_FOR);
+        let note = path.join(format!("{command}.txt"));
         match fs::read_to_string(&note) {
-            Ok(before) if before.trim() == made_for => {}
+            Ok(before) if before.trim() == options => {}
             Ok(before) => bail!(
-                "--data-dir {} was created by a demo with `{}`; use the same options, or use a \
+                "--data-dir {} was created by `hansa {command}` with `{}`; use the same options, or use a \
                  different directory",
                 path.display(),
                 before.trim()
             ),
             Err(_) if fs::read_dir(&path).with_context(refused)?.next().is_some() => bail!(
-                "--data-dir {} is not empty and was not created by a demo; use an empty or new \
+                "--data-dir {} is not empty and was not created by `hansa {command}`; use an empty or new \
                  directory",
                 path.display()
             ),
-            Err(_) => fs::write(&note, made_for + "\n").with_context(refused)?,
+            Err(_) => fs::write(&note, format!("{options}\n")).with_context(refused)?,
         }
         Ok(Files {
+            command,
             path,
             temporary: None,
         })
@@ -114,12 +111,12 @@ impl Files {
         self.temporary.is_none()
     }
 
-    /// The cluster ID. Each temporary directory gets a new ID, so that nodes reject a client's saved session from an earlier demo.
+    /// The cluster ID. Each temporary directory gets a new ID, so that nodes reject a client's saved session from an earlier run.
     /// Otherwise, that session's reads would wait for writes that no longer exist.
-    fn cluster(&self) -> String {
+    pub(crate) fn cluster(&self) -> String {
         match self.is_kept() {
-            true => "demo".to_owned(),
-            false => format!("demo-{:08x}", rand::random::<u32>()),
+            true => self.command.to_owned(),
+            false => format!("{}-{:08x}", self.command, rand::random::<u32>()),
         }
     }
 
@@ -174,13 +171,7 @@ impl Files {
             topology += &keyspace(shape, name, value_type);
             let _ = writeln!(topology, "shards = {EMPTY_KEYSPACE_SHARDS}");
         }
-        for (name, shards, quorum) in dynamodb::KEYSPACES {
-            topology += &keyspace(shape, name, "register");
-            let _ = writeln!(
-                topology,
-                "shards = {shards}\nmixing = \"strong_only\"\nquorum = \"{quorum}\""
-            );
-        }
+        topology += &dynamodb::keyspaces(shape.nodes_per_region);
         write(self.path.join("topology.toml"), topology)?;
         for node in 0..shape.nodes() {
             let text = settings(shape, ports, plan, args, node);
@@ -285,7 +276,7 @@ mod tests {
         let shape = Shape::new(2, &[]);
         let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
         let plan = links::plan(&shape, ports);
-        let files = Files::temporary().unwrap();
+        let files = Files::temporary("demo").unwrap();
         let args = super::super::tests::parse(&["--engine", "memory"]).unwrap();
         files
             .write_settings(&shape, ports, &plan, &args, &[])
@@ -310,7 +301,7 @@ mod tests {
     fn the_demo_has_a_keyspace_of_every_type_and_lists_the_empty_keyspaces_last() {
         let shape = Shape::new(1, &[]);
         let ports = Ports::new(BASE_DEFAULT, shape.nodes(), links::count(&shape)).unwrap();
-        let files = Files::temporary().unwrap();
+        let files = Files::temporary("demo").unwrap();
         let args = super::super::tests::parse(&["--secure"]).unwrap();
         files
             .write_settings(&shape, ports, &[], &args, &[])
@@ -333,27 +324,32 @@ mod tests {
     fn a_reused_data_directory_rejects_different_options() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("kept");
-        let one = Shape::new(1, &[]);
         for _ in 0..2 {
-            assert!(Files::kept(&path, &one, "fjall").unwrap().is_kept());
+            assert!(
+                Files::kept("demo", &path, "--engine fjall")
+                    .unwrap()
+                    .is_kept()
+            );
         }
-        let error = Files::kept(&path, &one, "sled").unwrap_err().to_string();
+        let error = Files::kept("demo", &path, "--engine sled")
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("--engine fjall"), "{error}");
         fs::write(folder.path().join("mine"), "").unwrap();
-        let error = Files::kept(folder.path(), &one, "fjall").unwrap_err();
+        let error = Files::kept("demo", folder.path(), "--engine fjall").unwrap_err();
         assert!(
-            error.to_string().contains("not created by a demo"),
+            error.to_string().contains("not created by `hansa demo`"),
             "{error}"
         );
     }
 
     #[test]
     fn a_temporary_directory_is_deleted_unless_it_is_kept() {
-        let files = Files::temporary().unwrap();
+        let files = Files::temporary("demo").unwrap();
         let path = files.path().to_owned();
         drop(files);
         assert!(!path.exists());
-        let mut files = Files::temporary().unwrap();
+        let mut files = Files::temporary("demo").unwrap();
         files.keep();
         let path = files.path().to_owned();
         drop(files);

@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn restart_hint_has_the_command_that_starts_the_node() {
-        let files = Files::temporary().unwrap();
+        let files = Files::temporary("demo").unwrap();
         let text = restart(&files, "us-east-1");
         let folder = format!("(cd {} && ", files.path().display());
         assert!(text.contains(&folder), "{text}");
