@@ -253,6 +253,16 @@ impl Listeners {
             .map(TcpListener::local_addr)
             .transpose()
     }
+
+    /// The address of the DynamoDB API, if it is bound.
+    ///
+    /// # Errors
+    /// The operating system cannot report the address.
+    #[doc(hidden)]
+    pub fn dynamodb_address(&self) -> io::Result<Option<SocketAddr>> {
+        let bound = self.dynamodb.as_ref();
+        bound.map(|(listener, _)| listener.local_addr()).transpose()
+    }
 }
 
 /// Serves until `shutdown` completes, then stops in bounded time. When this returns `Ok`, all acknowledged writes are durable and

@@ -1,5 +1,6 @@
-//! Logging to standard error, with one line of text or JSON per event. Logs never contain keys or values.
+//! Logging to standard error or a file, with one line of text or JSON per event. Logs never contain keys or values.
 
+use std::fs::File;
 use std::io;
 
 use tracing_subscriber::fmt::MakeWriter;
@@ -28,6 +29,16 @@ pub enum TelemetryError {
 /// [`TelemetryError`] when the filter is wrong, or logging is set up already.
 pub fn init(format: LogFormat, filter: &str) -> Result<(), TelemetryError> {
     tracing::subscriber::set_global_default(subscriber(format, filter, io::stderr)?)
+        .map_err(|_| TelemetryError::Twice)
+}
+
+/// Like [`init`], but logs to a file.
+///
+/// # Errors
+/// See [`init`].
+#[doc(hidden)]
+pub fn init_with_file(format: LogFormat, filter: &str, file: File) -> Result<(), TelemetryError> {
+    tracing::subscriber::set_global_default(subscriber(format, filter, file)?)
         .map_err(|_| TelemetryError::Twice)
 }
 

@@ -33,6 +33,7 @@ use crate::commands::data::index::args::IndexCommand;
 use crate::commands::data::kv::args::{KvCommand, KvOptions};
 use crate::commands::local::config::ConfigCommand;
 use crate::commands::local::demo::DemoArgs;
+use crate::commands::local::dev::DevArgs;
 use crate::commands::local::salvage::SalvageArgs;
 use crate::commands::local::serve::ServeArgs;
 use crate::commands::local::wan::WanArgs;
@@ -117,6 +118,8 @@ pub(crate) enum Command {
     Salvage(SalvageArgs),
     /// Run a local three-region cluster with simulated WAN latency
     Demo(DemoArgs),
+    /// Run an empty one-node database for development and tests
+    Dev(DevArgs),
     /// Simulate WAN latency between nodes on one machine
     Wan(WanArgs),
     /// Read and write keys
@@ -363,6 +366,7 @@ impl Command {
             | Command::Erase(EraseArgs { printing, .. })
             | Command::Topology(TopologyArgs { printing, .. })
             | Command::Salvage(SalvageArgs { printing, .. })
+            | Command::Dev(DevArgs { printing, .. })
             | Command::Backup { printing, .. }
             | Command::Conflicts { printing, .. }
             | Command::Repair { printing, .. }
@@ -416,6 +420,7 @@ impl Command {
             Command::Admin { command, .. } => command.reach(),
             Command::Serve(_)
             | Command::Demo(_)
+            | Command::Dev(_)
             | Command::Wan(_)
             | Command::Salvage(_)
             | Command::Config { .. }

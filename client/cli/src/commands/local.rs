@@ -13,10 +13,12 @@
 //! 5. `monitoring/`: generates Prometheus alert rules and a Grafana dashboard.
 //! 6. `wan.rs`: a proxy that adds latency between nodes, for testing.
 //! 7. `demo/`: runs a whole three-region cluster.
-//! 8. `salvage.rs`: saves the readable rows of a damaged node.
+//! 8. `dev.rs`: runs one node for development and tests, with parts of the demo.
+//! 9. `salvage.rs`: saves the readable rows of a damaged node.
 
 pub(crate) mod config;
 pub(crate) mod demo;
+pub(crate) mod dev;
 mod join;
 mod monitoring;
 mod node_args;

@@ -11,6 +11,7 @@ mod backup;
 mod certs;
 mod config;
 mod conformance;
+mod dev;
 mod indexes;
 mod kv;
 mod nodes;

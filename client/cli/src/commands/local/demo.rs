@@ -43,20 +43,20 @@ mod bench;
 mod board;
 mod cluster;
 mod dataset;
-mod dynamodb;
-mod files;
+pub(super) mod dynamodb;
+pub(super) mod files;
 mod history;
 mod launcher;
 mod lifeline;
 mod links;
 mod live;
 mod orders;
-mod ports;
-mod ready;
+pub(super) mod ports;
+pub(super) mod ready;
 mod schedule;
 mod scrape;
 mod secure;
-mod shape;
+pub(super) mod shape;
 mod sites;
 mod smoke;
 mod table;
@@ -269,11 +269,11 @@ async fn play(cluster: &mut Cluster, args: &DemoArgs) -> anyhow::Result<Code> {
     live::run(cluster, &args.cut).await.map(|()| Code::Ok)
 }
 
-/// The signals that end the demo.
-struct Signals([tokio::signal::unix::Signal; 3]);
+/// The signals that end `hansa demo` and `hansa dev`.
+pub(super) struct Signals([tokio::signal::unix::Signal; 3]);
 
 impl Signals {
-    fn new() -> Result<Signals, Failure> {
+    pub(super) fn new() -> Result<Signals, Failure> {
         let listen = |kind| {
             signal(kind)
                 .map_err(|error| Failure::local(format!("cannot install signal handlers: {error}")))
@@ -286,7 +286,7 @@ impl Signals {
     }
 
     /// Waits for the next signal.
-    async fn next(&mut self) {
+    pub(super) async fn next(&mut self) {
         let [interrupt, terminate, hangup] = &mut self.0;
         tokio::select! {
             _ = interrupt.recv() => {}

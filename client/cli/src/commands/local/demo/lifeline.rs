@@ -1,7 +1,7 @@
-//! Lets a node detect that the demo that started it has exited.
+//! Lets a node detect that its parent process, such as the demo or a test, has exited.
 //!
-//! The node's standard input is a pipe. The demo holds the write end and never writes to it. The kernel closes that end
-//! when the demo exits, even after SIGKILL. The node then reads end-of-file and stops as it would after SIGTERM.
+//! The node's standard input is a pipe. The parent holds the write end and never writes to it. The kernel closes that end
+//! when the parent exits, even after SIGKILL. The node then reads end-of-file and stops as it would after SIGTERM.
 
 use std::io::{Read as _, stdin};
 
@@ -22,7 +22,7 @@ pub(crate) async fn parent_gone() {
         .spawn(watch)
         .is_err()
     {
-        // Without the thread, the node could outlive the demo, so stop it now.
+        // Without the thread, the node could outlive its parent, so stop it now.
         return;
     }
     // The thread signals by dropping the sender, which makes this return an error.

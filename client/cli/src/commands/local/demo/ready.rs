@@ -14,7 +14,7 @@ use super::ports::Ports;
 use super::shape::Shape;
 
 /// How long the cluster may take to become ready. It normally takes about a second, but longer on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const READY_WITHIN: Duration = Duration::from_secs(30);
 
 /// The timeout of a request to one node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -99,7 +99,7 @@ pub(crate) async fn wait(
 }
 
 /// Explains why a node is not ready.
-fn explain(status: Option<&StatusReply>) -> String {
+pub(crate) fn explain(status: Option<&StatusReply>) -> String {
     let Some(status) = status else {
         return "it is not responding".to_owned();
     };
