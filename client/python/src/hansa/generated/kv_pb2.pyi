@@ -1095,17 +1095,19 @@ class PullReply(_message.Message):
     def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., deliveries: _Optional[_Iterable[_Union[Delivery, _Mapping]]] = ..., generation: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("handle", "attempt", "change")
+    __slots__ = ("handle", "attempt", "change", "alone")
     HANDLE_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     CHANGE_FIELD_NUMBER: _ClassVar[int]
+    ALONE_FIELD_NUMBER: _ClassVar[int]
     handle: str
     attempt: int
     change: Change
-    def __init__(self, handle: _Optional[str] = ..., attempt: _Optional[int] = ..., change: _Optional[_Union[Change, _Mapping]] = ...) -> None: ...
+    alone: bool
+    def __init__(self, handle: _Optional[str] = ..., attempt: _Optional[int] = ..., change: _Optional[_Union[Change, _Mapping]] = ..., alone: bool = ...) -> None: ...
 
 class AckRequest(_message.Message):
-    __slots__ = ("keyspace", "consumer", "done", "failed", "options", "released", "cancel_pull")
+    __slots__ = ("keyspace", "consumer", "done", "failed", "options", "released", "cancel_pull", "extensions")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
@@ -1113,6 +1115,7 @@ class AckRequest(_message.Message):
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     RELEASED_FIELD_NUMBER: _ClassVar[int]
     CANCEL_PULL_FIELD_NUMBER: _ClassVar[int]
+    EXTENSIONS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     consumer: str
     done: _containers.RepeatedScalarFieldContainer[str]
@@ -1120,7 +1123,16 @@ class AckRequest(_message.Message):
     options: RequestOptions
     released: _containers.RepeatedScalarFieldContainer[str]
     cancel_pull: int
-    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., done: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[_Union[Failed, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., released: _Optional[_Iterable[str]] = ..., cancel_pull: _Optional[int] = ...) -> None: ...
+    extensions: _containers.RepeatedCompositeFieldContainer[Extension]
+    def __init__(self, keyspace: _Optional[str] = ..., consumer: _Optional[str] = ..., done: _Optional[_Iterable[str]] = ..., failed: _Optional[_Iterable[_Union[Failed, _Mapping]]] = ..., options: _Optional[_Union[RequestOptions, _Mapping]] = ..., released: _Optional[_Iterable[str]] = ..., cancel_pull: _Optional[int] = ..., extensions: _Optional[_Iterable[_Union[Extension, _Mapping]]] = ...) -> None: ...
+
+class Extension(_message.Message):
+    __slots__ = ("handle", "answer_ms")
+    HANDLE_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_MS_FIELD_NUMBER: _ClassVar[int]
+    handle: str
+    answer_ms: int
+    def __init__(self, handle: _Optional[str] = ..., answer_ms: _Optional[int] = ...) -> None: ...
 
 class Failed(_message.Message):
     __slots__ = ("handle", "after_ms", "why")
@@ -1133,12 +1145,14 @@ class Failed(_message.Message):
     def __init__(self, handle: _Optional[str] = ..., after_ms: _Optional[int] = ..., why: _Optional[str] = ...) -> None: ...
 
 class AckReply(_message.Message):
-    __slots__ = ("header", "lost")
+    __slots__ = ("header", "lost", "extended")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
+    EXTENDED_FIELD_NUMBER: _ClassVar[int]
     header: ReplyHeader
     lost: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., lost: _Optional[_Iterable[str]] = ...) -> None: ...
+    extended: int
+    def __init__(self, header: _Optional[_Union[ReplyHeader, _Mapping]] = ..., lost: _Optional[_Iterable[str]] = ..., extended: _Optional[int] = ...) -> None: ...
 
 class DeadLetter(_message.Message):
     __slots__ = ("change", "attempts", "why", "is_cut")
@@ -1215,18 +1229,20 @@ class ConsumerStatus(_message.Message):
     def __init__(self, name: _Optional[str] = ..., spec: _Optional[_Union[ConsumerSpec, _Mapping]] = ..., slices: _Optional[_Iterable[_Union[ConsumerSlice, _Mapping]]] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class ConsumerSlice(_message.Message):
-    __slots__ = ("node", "lag_ms", "failing", "dead", "trouble")
+    __slots__ = ("node", "lag_ms", "failing", "dead", "trouble", "late")
     NODE_FIELD_NUMBER: _ClassVar[int]
     LAG_MS_FIELD_NUMBER: _ClassVar[int]
     FAILING_FIELD_NUMBER: _ClassVar[int]
     DEAD_FIELD_NUMBER: _ClassVar[int]
     TROUBLE_FIELD_NUMBER: _ClassVar[int]
+    LATE_FIELD_NUMBER: _ClassVar[int]
     node: str
     lag_ms: int
     failing: int
     dead: int
     trouble: str
-    def __init__(self, node: _Optional[str] = ..., lag_ms: _Optional[int] = ..., failing: _Optional[int] = ..., dead: _Optional[int] = ..., trouble: _Optional[str] = ...) -> None: ...
+    late: int
+    def __init__(self, node: _Optional[str] = ..., lag_ms: _Optional[int] = ..., failing: _Optional[int] = ..., dead: _Optional[int] = ..., trouble: _Optional[str] = ..., late: _Optional[int] = ...) -> None: ...
 
 class OverlapRequest(_message.Message):
     __slots__ = ("keyspace", "key", "other_key", "at_least", "options")
