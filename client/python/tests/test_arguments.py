@@ -45,6 +45,8 @@ import hansa
         lambda client: client.lock("k", "a").fence,
         lambda client: client.changes("k", start="yesterday"),
         lambda client: client.consumer("k", "c").pull(wait=31),
+        lambda client: client.consumer("k", "c").run(print, concurrency=0),
+        lambda client: client.consumer("k", "c").extend([], 601),
     ],
 )
 def test_invalid_call_is_not_sent(fakes, connect, call):
@@ -99,6 +101,7 @@ def test_every_argument_of_the_wrong_type_is_named(fakes, connect):
     fakes.add("eu-1")
     client = connect()
     valid = {"on": True, "field": hansa.Field("flag", "f"), "changes": hansa.Atomic(), "keys": ["a"], "function": id}
+    valid |= {"handler": id, "deliveries": [], "timeout": 1}
     accepts_anything = {"options", "if_absent", "keys_only", "retry", "owner"}
     checked = 0
     builders = hansa.Atomic(), hansa.Item("k", "a"), client.transact(), client.transaction(lambda tx: tx)
@@ -244,7 +247,8 @@ def test_malformed_id_of_an_unfinished_write_is_rejected(text):
 )
 def test_blocking_and_asyncio_classes_have_the_same_methods(name):
     def as_blocking(parameter):
-        return parameter.kind, str(parameter).replace("[AsyncTransaction], Awaitable[T]", "[Transaction], T")
+        text = str(parameter).replace("[AsyncTransaction], Awaitable[T]", "[Transaction], T")
+        return parameter.kind, text.replace("Awaitable[object]", "object")
 
     def methods(cls):
         names = {it for it in dir(cls) if not it.startswith("_")} - {"connect"}

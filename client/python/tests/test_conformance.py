@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import json
 import secrets
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -159,8 +160,11 @@ class Runner:
             case "consumers":
                 return {"names": [it.name for it in await self.call(target.consumers, **arguments)]}
             case "pull":
-                self.held[target] = await self.next(target, **arguments)
-                return {"deliveries": self.held[target]}
+                return {"deliveries": await self.pull(target, **arguments)}
+            case "extend":
+                return {"lost": len(await self.call(target.extend, self.held[target], **arguments))}
+            case "run":
+                return await self.run_handlers(target, **arguments)
             case "ack":
                 return {"lost": len(await self.ack(target, **arguments))}
             case _:
@@ -208,7 +212,66 @@ class Runner:
         self.held[stream] = taken | {"changes": ()}
         return taken
 
-    async def ack(self, worker, outcome):
+    async def pull(self, worker, count=1, wait=None):
+        deliveries = [] if wait is None else await self.call(worker.pull, wait=wait)
+        while wait is None and len(deliveries) < count:
+            deliveries += await self.next(worker)
+        if deliveries:
+            self.held[worker] = deliveries
+        return deliveries
+
+    async def run_handlers(self, worker, jobs, until_started=None, until_finished=None, concurrency=1):
+        calls, running, finished, problems = [], [], [], []
+        result = {"calls": calls, "most_running": 0, "most_running_of_a_key": 0}
+        stop, loop = threading.Event(), asyncio.get_running_loop()
+
+        async def work(delivery, if_value=None, if_call=None, extend=None, work=0, retry_after=None):
+            if extend:
+                assert await self.call(worker.extend, delivery, extend) == []
+            await asyncio.sleep(work)
+            return retry_after
+
+        async def handler(delivery):
+            key, value, now = delivery.change.key, delivery.change.value, loop.time()
+            since = int((now - calls[-1]["at"]) * 1000) if calls else 0
+            calls.append(vars(delivery) | {"key": key, "value": value, "at": now, "since_previous_ms": since})
+            running.append(key)
+            result["most_running"] = max(result["most_running"], len(running))
+            result["most_running_of_a_key"] = max(result["most_running_of_a_key"], running.count(key))
+            if len(calls) == until_started:
+                stop.set()
+            facts = {"if_value": value.decode(), "if_call": len(calls)}
+            job = next((it for it in jobs if all(it.get(name, fact) == fact for name, fact in facts.items())), {})
+            try:
+                delay = await work(delivery, **python_arguments(job))
+            except Exception as error:
+                problems.append(error)
+                stop.set()
+                raise
+            running.remove(key)
+            finished.append(key)
+            if len(finished) == until_finished:
+                stop.set()
+            if delay is not None:
+                raise hansa.RetryAfter(delay)
+
+        def blocking_handler(delivery):
+            asyncio.run_coroutine_threadsafe(handler(delivery), loop).result()
+
+        try:
+            await self.call(
+                worker.run, blocking_handler if self.blocking else handler, concurrency=concurrency, stop=stop
+            )
+        finally:
+            stop.set()
+        assert not problems
+        keys = sorted({it["key"] for it in calls})
+        return result | {
+            "keys": [{"key": key, "values": [it["value"] for it in calls if it["key"] == key]} for key in keys]
+        }
+
+    async def ack(self, worker, outcome, delay=0):
+        await asyncio.sleep(delay)
         deliveries = self.held[worker]
         if outcome == "failed":
             deliveries = [hansa.Failed(it, after=0.001) for it in deliveries]

@@ -1,5 +1,7 @@
 """Checked by mypy and never run. Strict mode fails if an ignored error does not occur."""
 
+import asyncio
+import threading
 from datetime import timedelta
 from typing import assert_type
 
@@ -22,6 +24,8 @@ def blocking(client: hansa.Client) -> None:
         assert_type(lock.fence, int)
     assert_type(client.endpoints(), list[hansa.EndpointInfo])
     assert_type(client.consumer("k", "c").pull(), list[hansa.Delivery])
+    worker = client.consumer("k", "c")
+    worker.run(lambda it: worker.extend(it, 60), concurrency=2, stop=threading.Event())
     with client.watch("k") as stream:
         assert_type(next(stream), hansa.ChangePage)
     client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]
@@ -39,4 +43,6 @@ async def asynchronous(client: hansa.AsyncClient) -> None:
     assert_type([it async for it in client.members("k", "a")], list[bytes])
     assert_type(await client.transact().delete("k", "a").commit(), hansa.Committed)
     assert_type(await client.transaction(lambda tx: tx.get("k", "a")), bytes | None)
+    await client.consumer("k", "c").run(lambda it: client.get("k", it.change.key), stop=asyncio.Event())
+    await client.consumer("k", "c").run(print)  # type: ignore[arg-type]
     await client.put("k", "a", "v", level="bounded")  # type: ignore[arg-type]

@@ -33,6 +33,7 @@ from ._errors import (
     UnavailableError,
     UnreachableError,
 )
+from ._handlers import RetryAfter
 from ._lock import AsyncLock
 from ._operations import AsyncOperations
 from ._pages import AsyncItems, AsyncPages
@@ -163,6 +164,7 @@ __all__ = [
     "ReadOptions",
     "Receipt",
     "RequestId",
+    "RetryAfter",
     "Row",
     "Session",
     "Start",

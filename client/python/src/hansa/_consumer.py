@@ -6,12 +6,15 @@ import asyncio
 import secrets
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Self
 
 from . import _wire
 from ._core import TIMEOUT_MAX, Core
-from ._errors import HansaError, invalid, naming
+from ._deadlines import ACK_TIMEOUT_MAX, ACK_TIMEOUT_MIN, Deadlines
+from ._dispatcher import Dispatcher, Event
+from ._errors import HansaError, InvalidError, invalid, naming
+from ._handlers import run_in_tasks
 from ._signatures import checked
 from ._tasks import join, log, wait_for_event
 from ._types import Delivery, Duration, Failed, to_seconds
@@ -28,7 +31,7 @@ CANCEL_PAUSE = 0.5
 class AsyncConsumer:
     """A worker of a named consumer. It keeps using the same node until that node fails.
 
-    Iterating over it yields batches of deliveries indefinitely. Acknowledge each delivery with `ack`.
+    `run` calls a handler for each change. Alternatively, iterate over batches of deliveries, and `ack` each delivery.
     """
 
     def __init__(
@@ -39,6 +42,7 @@ class AsyncConsumer:
         self._keyspace = keyspace
         self._name = name
         self._answer_ms = _wire.milliseconds(ack_timeout, "ack_timeout")
+        self._deadlines = Deadlines(name, self._answer_ms / 1000)
         self._node: str | None = None
 
     def __aiter__(self) -> Self:
@@ -48,6 +52,22 @@ class AsyncConsumer:
         while True:
             if deliveries := await self.pull():
                 return deliveries
+
+    @checked
+    async def run(
+        self, handler: Callable[[Delivery], Awaitable[object]], *, concurrency: int = 1, stop: Event | None = None
+    ) -> None:
+        """Calls `handler` for each change, in up to `concurrency` tasks, and in order for each partition key.
+
+        A change is done when its handler returns, and has failed if the handler raises an exception such as
+        `RetryAfter`. Each handler has `ack_timeout` from its start, unless it calls `extend`.
+
+        Temporary errors are logged and retried. The call ends when `stop` is set or a permanent error occurs, after
+        the running handlers have finished. Cancelling the call cancels them. Unfinished changes are released.
+        """
+        with naming("run", self._keyspace):
+            dispatcher = Dispatcher(self, concurrency, stop)
+        await run_in_tasks(dispatcher, handler)
 
     @checked
     async def pull(self, limit: int = 100, *, wait: Duration = 10.0) -> list[Delivery]:
@@ -75,7 +95,7 @@ class AsyncConsumer:
         node, abandoned = self._node, asyncio.Event()
         pulling = runtime.shared.tasks.spawn(self._pull(request, wait, node, abandoned))
         try:
-            return await join(pulling)
+            deliveries = await join(pulling)
         except asyncio.CancelledError:
             abandoned.set()
             runtime.cleanup.spawn(self._abandon(pulling, pull_id, node))
@@ -86,6 +106,8 @@ class AsyncConsumer:
                 # The node may have sent changes in a reply that never arrived, or that ignored the fields.
                 runtime.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
             raise
+        self._deadlines.add(deliveries)
+        return deliveries
 
     async def _pull(
         self, request: pb.PullRequest, wait: float, node: str | None, abandoned: asyncio.Event
@@ -109,6 +131,7 @@ class AsyncConsumer:
                     handle=it.handle,
                     node=receipt.served_by,
                     projection=receipt.projection,
+                    alone=it.alone,
                 )
                 for it in reply.pull.deliveries
             ]
@@ -136,8 +159,8 @@ class AsyncConsumer:
     ) -> list[Delivery]:
         """Acknowledges up to 1000 deliveries as done or failed, or releases them without using up a try.
 
-        Returns the deliveries whose acknowledgment came too late or whose node has failed. Their changes are delivered
-        again. Once the call has started, the acknowledgment is sent even if the call is cancelled.
+        Returns the deliveries that were lost, because they were delivered again after their timeout or their node has
+        failed. Once the call has started, the acknowledgment is sent even if the call is cancelled.
         """
         with naming("ack", self._keyspace):
             return await self._ack(list(done), list(failed), list(released))
@@ -151,12 +174,51 @@ class AsyncConsumer:
         for it in failed:
             after_ms = None if it.after is None else _wire.milliseconds(it.after, "after")
             requests[it.delivery.node].failed.add(handle=it.delivery.handle, why=it.why, after_ms=after_ms)
-        runtime = self._core.runtime()
+        runtime, sent_at = self._core.runtime(), time.monotonic()
         sending = {node: runtime.cleanup.spawn(self._send(node, request)) for node, request in requests.items()}
-        lost = {node: await join(task) for node, task in sending.items()}
-        return [it for it in (*done, *(it.delivery for it in failed), *released) if it.handle in lost[it.node]]
+        handles = {node: set((await join(task)).lost) for node, task in sending.items()}
+        results = [*done, *(it.delivery for it in failed)]
+        lost = [it for it in (*results, *released) if it.handle in handles[it.node]]
+        self._deadlines.report(results, lost, sent_at)
+        self._deadlines.remove([*results, *released])
+        return lost
 
-    async def _send(self, node: str | None, request: pb.AckRequest) -> set[str]:
+    @checked
+    async def extend(self, deliveries: Delivery | Iterable[Delivery], timeout: Duration) -> list[Delivery]:
+        """Sets the deadline of up to 1000 deliveries to `timeout` from now, which is between 1 s and 10 minutes.
+
+        Returns the deliveries that were lost, like `ack`. A node before version 0.5.0 causes `NOT_SERVED`.
+        """
+        with naming("extend", self._keyspace):
+            if not ACK_TIMEOUT_MIN <= to_seconds(timeout) <= ACK_TIMEOUT_MAX:
+                raise invalid("`timeout` must be between 1 s and 10 minutes", "timeout")
+            by_node: defaultdict[str, list[Delivery]] = defaultdict(list)
+            for delivery in [deliveries] if isinstance(deliveries, Delivery) else list(deliveries):
+                by_node[delivery.node].append(delivery)
+                deadline = self._deadlines.of(delivery)
+                deadline.is_chosen = True
+                if deadline.automatic:
+                    # If it arrived later, it would replace this extension.
+                    await asyncio.wait([deadline.automatic])
+            lost = []
+            for node, group in by_node.items():
+                lost += await self._extend_at(node, group, to_seconds(timeout))
+            return lost
+
+    async def _extend_at(self, node: str, deliveries: list[Delivery], timeout: float) -> list[Delivery]:
+        answer_ms, until = _wire.milliseconds(timeout, "timeout"), time.monotonic() + timeout
+        extensions = [pb.Extension(handle=it.handle, answer_ms=answer_ms) for it in deliveries]
+        reply = await self._send(node, pb.AckRequest(extensions=extensions))
+        if not reply.extended and not reply.lost:
+            message = "this node cannot extend a deadline: upgrade it to 0.5.0 or later, or raise `ack_timeout`"
+            raise InvalidError("NOT_SERVED", message)
+        lost = set(reply.lost)
+        for delivery in deliveries:
+            if delivery.handle not in lost:
+                self._deadlines.of(delivery).at = until
+        return [it for it in deliveries if it.handle in lost]
+
+    async def _send(self, node: str | None, request: pb.AckRequest) -> pb.AckReply:
         request.keyspace, request.consumer = self._keyspace, self._name
         reply, _ = await self._core.read(pb.PipeRequest(ack=request), None, node=node)
-        return set(reply.ack.lost)
+        return reply.ack

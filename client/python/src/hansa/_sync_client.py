@@ -1,12 +1,11 @@
 """The blocking client. Each method runs the asyncio method of the same name in a `LoopThread`.
 
-Only `transaction` has its own loop, because the application's function must run in the caller's thread.
+Only `transaction` and `run` have their own loops, because the application's function must not run in that thread.
 """
 
 from __future__ import annotations
 
 import functools
-import inspect
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -17,7 +16,9 @@ from ._async_client import AsyncClient, AsyncSession
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
 from ._credentials import Certs
-from ._errors import HansaError
+from ._dispatcher import Dispatcher, Event
+from ._errors import HansaError, naming
+from ._handlers import has_not_run, run_in_threads
 from ._lock import AsyncLock
 from ._loop_thread import LoopThread
 from ._operations import AsyncOperations
@@ -133,9 +134,22 @@ class Changes(_Iterator[ChangePage]):
 
 class Consumer(_Iterator[list[Delivery]]):
     __doc__ = AsyncConsumer.__doc__
+    _inner: AsyncConsumer
 
     pull = _blocking(AsyncConsumer.pull)
     ack = _blocking(AsyncConsumer.ack)
+    extend = _blocking(AsyncConsumer.extend)
+
+    @checked
+    def run(self, handler: Callable[[Delivery], object], *, concurrency: int = 1, stop: Event | None = None) -> None:
+        """Like `AsyncConsumer.run`. With a `concurrency` of 1, `handler` runs in the caller's thread.
+
+        A KeyboardInterrupt interrupts a handler in the caller's thread, and releases its change. Handlers in other
+        threads finish first, unless there is a second interrupt.
+        """
+        with naming("run", self._inner._keyspace):
+            dispatcher = Dispatcher(self._inner, concurrency, stop)
+        run_in_threads(dispatcher, handler, self._thread)
 
 
 class Lock(_Wrapper):
@@ -208,9 +222,7 @@ class Transaction(_Wrapper):
 
 def _check_has_run(result: object) -> None:
     """Rejects the result of a function whose body has not run yet, because its writes would be missing."""
-    if inspect.iscoroutine(result):
-        result.close()
-    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+    if has_not_run(result):
         raise TypeError("transaction(): `function` must not be async or a generator: for `async def`, use AsyncClient")
 
 

@@ -407,6 +407,8 @@ class Delivery:
     """The node that delivered the change. Only this node accepts the acknowledgment."""
     projection: tuple[str, ...] | None = None
     """The fields to which the change was limited, as in `Receipt`."""
+    alone: bool = False
+    """Whether an earlier delivery timed out. Process no other change meanwhile, so that a crash affects only this one."""
 
 
 @dataclass(frozen=True)
@@ -430,6 +432,8 @@ class ConsumerSlice:
     failing: int
     dead: int
     trouble: str | None
+    late: int = 0
+    """The total number of deliveries that were not acknowledged in time."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -277,7 +277,12 @@ def consumer_status(message: pb.ConsumerStatus) -> ConsumerStatus:
     spec = message.spec
     slices = tuple(
         ConsumerSlice(
-            node=it.node or None, lag=it.lag_ms / 1000, failing=it.failing, dead=it.dead, trouble=it.trouble or None
+            node=it.node or None,
+            lag=it.lag_ms / 1000,
+            failing=it.failing,
+            dead=it.dead,
+            trouble=it.trouble or None,
+            late=it.late,
         )
         for it in message.slices
     )

@@ -15,6 +15,7 @@ def step(name):
 
 step("import")
 import asyncio
+import threading
 
 from common import KEY, connect, open_files
 
@@ -34,6 +35,21 @@ with client.lock("registers", KEY, lease=600):
     waiter = gevent.spawn(client.lock("registers", KEY, lease=600).acquire)
     gevent.sleep(0.05)
 assert waiter.get()
+
+# Handlers that wait for each other run in greenlets of this thread.
+client.create_consumer("registers", KEY, key_prefix=f"{KEY}/", slices=1)
+for concurrency in (1, 3):
+    stop, all_started, hubs = threading.Event(), threading.Barrier(concurrency), []
+
+    def handle(_, stop=stop, all_started=all_started, hubs=hubs):
+        all_started.wait(60)
+        hubs.append(gevent.get_hub())
+        stop.set()
+
+    for number in range(concurrency):
+        client.put("registers", f"{KEY}/{number}", "job")
+    client.consumer("registers", KEY).run(handle, concurrency=concurrency, stop=stop)
+    assert hubs == [gevent.get_hub()] * concurrency
 
 # Django rejects queries in a thread that has a running event loop.
 assert asyncio._get_running_loop() is None
