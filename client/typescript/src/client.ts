@@ -223,6 +223,7 @@ export class Client extends Operations {
             lagMs: Number(it.lagMs),
             failing: it.failing,
             dead: it.dead,
+            late: it.late,
             trouble: it.trouble || undefined,
           }),
         ),

@@ -2,7 +2,7 @@
 
 export { performance } from "node:perf_hooks";
 export { clearInterval, clearTimeout, setInterval, setTimeout } from "node:timers";
-export { setImmediate as nextTurn } from "node:timers/promises";
+export { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 
 /** No module exports the wall clock, so this keeps the one that is global when the package loads. */
 export const wallClock: { now(): number } = Date;

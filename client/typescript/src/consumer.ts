@@ -1,17 +1,18 @@
 // Named consumers. The cluster stores a consumer's position and redelivers each change until it is acknowledged.
 
+import { Acks, ANSWER_DEFAULT_MS, ANSWER_MAX_MS, ANSWER_MIN_MS, leases } from "./acks.js";
 import { asPartOf } from "./calls.js";
 import type { Start, StreamLevel } from "./changes.js";
 import { performance } from "./clock.js";
-import { HansaError, isTemporary } from "./errors.js";
+import { HansaError, invalid, isTemporary } from "./errors.js";
 import { execute } from "./execute.js";
-import { callOptions } from "./operations.js";
 import { checkOptions } from "./options.js";
 import { randomId } from "./request-ids.js";
 import { DEADLINE_MAX_MS, type Router } from "./router.js";
 import { ignore, withScope, type Scope } from "./scope.js";
 import type { Bytes, CallOptions, Change, ProjectionOptions } from "./types.js";
 import * as wire from "./wire.js";
+import { Worker, type Handler } from "./worker.js";
 
 const WAIT_DEFAULT_MS = 10_000;
 const WAIT_MAX_MS = 30_000;
@@ -19,6 +20,8 @@ const WAIT_MAX_MS = 30_000;
 const RETRY_PAUSE_MS = 200;
 /** A cancellation can arrive before its pull, so it is repeated at this interval until the pull has ended. */
 const CANCEL_EVERY_MS = 500;
+/** `run` waits this long for the node to take back the changes of a cancelled pull. */
+const CANCEL_WAIT_MS = 2000;
 
 /** The configuration of a consumer. It cannot be changed after the consumer is created. */
 export interface ConsumerSpec {
@@ -54,6 +57,8 @@ export interface ConsumerStatus {
     failing: number;
     /** The total number of dead letters. */
     dead: bigint;
+    /** The total number of deliveries that were not acknowledged in time. */
+    late?: bigint;
     /** The error that prevents reading or writing dead letters or parked changes. */
     trouble: string | undefined;
   }[];
@@ -61,8 +66,18 @@ export interface ConsumerStatus {
 
 /** The consumer does not store `fields`, so give every worker the same list. */
 export interface ConsumerOptions extends ProjectionOptions {
-  /** A change that is not acknowledged in this time counts as failed. From 1000 to 600000. The default is 30000. */
+  /**
+   * A change that is not acknowledged in this time is delivered again. The time starts when `run` calls the handler, or when
+   * `pull` returns. From 1000 to 600000. The default is 30000.
+   */
   answerWithinMs?: number;
+}
+
+export interface RunOptions {
+  /** The maximum number of handlers that run at the same time. The default is 1. */
+  concurrency?: number;
+  /** Stops the worker. It releases the unstarted changes, waits for the running handlers and sends their results. */
+  signal?: AbortSignal;
 }
 
 export interface PullOptions {
@@ -79,6 +94,8 @@ export interface Delivery {
   change: Change;
   /** Starts at 1. */
   attempt: number;
+  /** Whether an earlier delivery timed out. Process the change while no other is processed, as `run` does. */
+  alone?: boolean;
   /** Identifies the delivery at its node. */
   handle: string;
   /** The node that delivered the change and accepts its acknowledgment. */
@@ -100,6 +117,7 @@ export interface Failed {
 export class Consumer {
   readonly #router: Router;
   readonly #names: { keyspace: string; consumer: string };
+  readonly #acks: Acks;
   readonly #answerMs: number | undefined;
   readonly #fields: string[] | undefined;
   /** The node that answered last. It holds the worker's slices. */
@@ -109,8 +127,19 @@ export class Consumer {
   constructor(router: Router, keyspace: string, name: string, options: ConsumerOptions) {
     this.#router = router;
     this.#names = { keyspace, consumer: name };
-    this.#answerMs = wire.optionalDuration(options.answerWithinMs, "answerWithinMs", 1000);
+    this.#acks = new Acks(router, this.#names);
+    this.#answerMs = wire.optionalDuration(options.answerWithinMs, "answerWithinMs", ANSWER_MIN_MS);
     this.#fields = wire.fields(options.fields);
+  }
+
+  /**
+   * Calls `handler` for each change, and acknowledges the change as done, or as failed if the handler throws. The changes of
+   * one partition key are handled one at a time, in order.
+   *
+   * Resolves after `signal` has stopped the worker, and rejects after a permanent error. Temporary errors are retried.
+   */
+  run(handler: Handler, options: RunOptions = {}): Promise<void> {
+    return asPartOf({ call: "run", keyspace: this.#names.keyspace }, () => this.#run(handler, options));
   }
 
   /**
@@ -131,7 +160,17 @@ export class Consumer {
     return asPartOf({ call: "ack", keyspace: this.#names.keyspace }, () => this.#ack(done, failed, options));
   }
 
-  async #pull(options: PullOptions): Promise<Delivery[]> {
+  /**
+   * Sets the deadline of deliveries to `answerWithinMs` from now, which must be from 1000 to 600000. Returns the deliveries
+   * that are no longer valid, as `ack` does. Fails with `NOT_SERVED` at a node before version 0.5.0.
+   */
+  extend(deliveries: readonly Delivery[], answerWithinMs: number, options: CallOptions = {}): Promise<Delivery[]> {
+    const origin = { call: "extend", keyspace: this.#names.keyspace };
+    return asPartOf(origin, () => this.#extend(deliveries, answerWithinMs, options));
+  }
+
+  /** `onCleanup` receives the work that returns the pull's changes to the node if the pull fails. */
+  async #pull(options: PullOptions, onCleanup?: (cleanup: Promise<unknown>) => void): Promise<Delivery[]> {
     checkOptions("pull", options);
     const max = wire.count(options.max, "max");
     const waitMs = wire.duration(options.waitMs ?? WAIT_DEFAULT_MS, "waitMs", 0, WAIT_MAX_MS);
@@ -141,7 +180,9 @@ export class Consumer {
       const request = this.#request(pullId, max, waitMs, caller);
       const result = caller.wait(request);
       const node = this.#node;
-      this.#router.finishBeforeClose(result.catch(() => this.#abandon(pullId, node, request)));
+      const cleanup = result.catch(() => this.#abandon(pullId, node, request));
+      this.#router.finishBeforeClose(cleanup);
+      onCleanup?.(cleanup);
       return result;
     });
   }
@@ -149,24 +190,40 @@ export class Consumer {
   async #ack(done: readonly Delivery[], failed: readonly Failed[], options: CallOptions): Promise<Delivery[]> {
     checkOptions("ack", options);
     for (const it of wire.list(failed, "failed")) checkOptions("a failed delivery", it);
-    const all = [...done, ...failed.map((it) => it.delivery)];
-    const ackAt = async (node: string) => {
-      const value = {
-        ...this.#names,
-        done: done.filter((it) => it.node === node).map((it) => it.handle),
-        failed: failed
-          .filter((it) => it.delivery.node === node)
-          .map((it) => ({
-            handle: it.delivery.handle,
-            why: it.why,
-            afterMs: wire.optionalDuration(it.afterMs, "afterMs", 0),
-          })),
-      };
-      const plan = { ...callOptions(options), effect: "read", node } as const;
-      const lost = new Set((await execute(this.#router, { case: "ack", value }, plan)).reply.lost);
-      return all.filter((it) => it.node === node && lost.has(it.handle));
+    return this.#acks.send({ done, failed }, options);
+  }
+
+  async #extend(deliveries: readonly Delivery[], answerWithinMs: number, options: CallOptions): Promise<Delivery[]> {
+    checkOptions("extend", options);
+    const answerMs = wire.duration(answerWithinMs, "answerWithinMs", ANSWER_MIN_MS, ANSWER_MAX_MS);
+    const held = wire.list(deliveries, "deliveries").flatMap((it) => leases.get(it) ?? []);
+    // An extension by `run` must not replace this one.
+    for (const lease of held) lease.owed = undefined;
+    await Promise.all(held.map((it) => it.renewal));
+    return this.#acks.extend(deliveries, answerMs, options);
+  }
+
+  async #run(handler: Handler, options: RunOptions): Promise<void> {
+    if (typeof handler !== "function")
+      throw invalid("`handler` must be a function, followed by the options", "handler");
+    checkOptions("run", options);
+    const { concurrency = 1, signal } = options;
+    if (!Number.isInteger(concurrency) || concurrency < 1) {
+      throw invalid("`concurrency` must be an integer of at least 1", "concurrency");
+    }
+    if (signal !== undefined && typeof signal?.aborted !== "boolean") {
+      throw invalid("`signal` must be an AbortSignal, such as the `signal` of an AbortController", "signal");
+    }
+    const pull = async (max: number, signal: AbortSignal) => {
+      let cleanup: Promise<unknown> = Promise.resolve();
+      try {
+        return await this.#pull({ max, signal }, (it) => (cleanup = it));
+      } finally {
+        if (signal.aborted) await this.#router.shared.lifetime.waitAtMost(CANCEL_WAIT_MS, cleanup).catch(ignore);
+      }
     };
-    return (await Promise.all([...new Set(all.map((it) => it.node))].map(ackAt))).flat();
+    const answerMs = this.#answerMs ?? ANSWER_DEFAULT_MS;
+    await new Worker({ handler, concurrency, signal, answerMs, acks: this.#acks, pull }).run();
   }
 
   async #request(pullId: bigint, max: number | undefined, waitMs: number, caller: Scope): Promise<Delivery[]> {
@@ -186,13 +243,13 @@ export class Consumer {
           },
         );
         const node = (this.#node = receipt.servedBy);
-        return reply.deliveries.map(({ change, attempt, handle }) => ({
-          change: wire.change(change),
-          attempt,
-          handle,
-          node,
-          projection: receipt.projection,
-        }));
+        const deadline = performance.now() + (this.#answerMs ?? ANSWER_DEFAULT_MS);
+        const { projection } = receipt;
+        return reply.deliveries.map(({ change, attempt, alone, handle }) => {
+          const delivery = { change: wire.change(change), attempt, alone, handle, node, projection };
+          leases.set(delivery, { deadline });
+          return delivery;
+        });
       } catch (error) {
         waitMs = Math.floor(until - performance.now() - RETRY_PAUSE_MS);
         if (!isTemporary(error) || waitMs <= 0) {

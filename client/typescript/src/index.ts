@@ -1,7 +1,8 @@
 // The Hansa SDK for Node.js. Reading order:
 //
 // 1. client.ts, operations.ts, session.ts, batch.ts, changes.ts, consumer.ts, indexes.ts, lock.ts, transact.ts and
-//    transaction.ts are the public API. calls.ts and options.ts check its arguments.
+//    transaction.ts are the public API. calls.ts and options.ts check its arguments. worker.ts and acks.ts serve
+//    consumer.ts.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
 // 4. pipe.ts and dial.ts are the only modules that use gRPC. liveness.ts monitors each connection.
@@ -10,6 +11,7 @@ export { BATCH_ITEMS_MAX, type BatchItem, type BatchWritten, type ItemWritten } 
 export { Client } from "./client.js";
 export { HansaError, type Applied, type ErrorKind } from "./errors.js";
 export { jsonReplacer } from "./json.js";
+export { RetryAfter, type Handler } from "./worker.js";
 export type { ChangePage, Changes, ChangesOptions, Start, StreamLevel, WatchOptions } from "./changes.js";
 export type { Certs, ClientOptions, ConnectOptions, EndpointInfo } from "./config.js";
 export type {
@@ -20,6 +22,7 @@ export type {
   Delivery,
   Failed,
   PullOptions,
+  RunOptions,
 } from "./consumer.js";
 export type { IndexField, IndexInfo, IndexNode, IndexSpec, IndexVerification } from "./indexes.js";
 export type { Lock, LockOptions } from "./lock.js";

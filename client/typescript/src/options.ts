@@ -258,7 +258,13 @@ export const SHAPES = {
     advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" },
   },
   pull: { ...LIST, has: ["max", "waitMs", "signal"], advice: { ...IN_SPEC, limit: "use `max`", field: IN_WORKER } },
+  run: {
+    ...LIST,
+    has: ["concurrency", "signal"],
+    advice: { ...IN_SPEC, limit: "use `concurrency`", field: IN_WORKER },
+  },
   ack: { ...NO_ROWS, has: CALL },
+  extend: { ...NO_ROWS, has: CALL },
   createConsumer: { at: 2, ...MANAGE },
   rewindConsumer: { at: 2, ...MANAGE },
   retryConsumer: { at: 1, ...MANAGE, harmless: [...MANAGE.harmless, "level"] },

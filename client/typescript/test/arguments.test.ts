@@ -56,7 +56,7 @@ const CALLS: Record<string, unknown[]> = {
 const ROW_READS = ["get", "getUnless", "contains", "batchGet", "overlap"];
 const LISTS = [
   ...["scan", "query", "fields", "members", "partitionKeys"],
-  ...["changes", "watch", "next", "consumer", "pull", "consumers"],
+  ...["changes", "watch", "next", "consumer", "pull", "run", "consumers"],
 ];
 
 describe("options", TIMEOUT, () => {
@@ -66,7 +66,9 @@ describe("options", TIMEOUT, () => {
     const calls: [object, string, unknown[]][] = [
       ...Object.entries(CALLS).map(([name, args]): [object, string, unknown[]] => [client, name, args]),
       [worker, "pull", []],
+      [worker, "run", [() => {}]],
       [worker, "ack", [[], []]],
+      [worker, "extend", [[], 1000]],
       [stream, "next", []],
       [client.session(), "export", []],
       [Client, "connect", []],
@@ -80,7 +82,7 @@ describe("options", TIMEOUT, () => {
       if (target === Client) fields = [...ttls, "prefix", "consistency"];
       else if (ROW_READS.includes(name)) fields = ["consistency"];
       else if (LISTS.includes(name)) fields = ["ifExists", ...bounds, "consistency"];
-      else if (/^(ack|export|(retry|delete)Consumer)$/.test(name)) fields = [...conditions, ...bounds];
+      else if (/^(ack|extend|export|(retry|delete)Consumer)$/.test(name)) fields = [...conditions, ...bounds];
       else if (/^(delete|clear|\w+Consumer)$/.test(name)) fields = [...conditions, ...bounds, "consistency"];
       for (const field of fields) {
         await failure(call(target, name, ...args, { [field]: 1 }), { ...invalid, field });
