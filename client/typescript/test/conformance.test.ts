@@ -9,7 +9,7 @@ import { after, before, describe, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 
-import { HansaError } from "hansa-client";
+import { HansaError, RetryAfter } from "hansa-client";
 import type * as hansa from "hansa-client";
 
 import { Cluster, CONFORMANCE, THREE_REGIONS } from "./cluster.js";
@@ -19,8 +19,11 @@ type Fields = Record<string, unknown>;
 
 const LIMIT_MS = 30_000;
 
-// A correct call must not cause a warning.
-process.on("warning", (warning) => assert.notEqual(warning.name, "HansaWarning", warning.message));
+// A correct call must not cause a warning. Some cases have workers that fail or are late.
+const WORKER_WARNINGS = ["HANSA_HANDLER_FAILED", "HANSA_LATE_ACK", "HANSA_RETRYING"];
+process.on("warning", ({ name, message, code = "" }: NodeJS.ErrnoException) => {
+  assert.ok(name !== "HansaWarning" || WORKER_WARNINGS.includes(code), message);
+});
 
 const cluster = new Cluster();
 const clients = new Map<string, hansa.Client>();
@@ -105,7 +108,9 @@ function matches(pattern: unknown, actual: unknown): boolean {
   }
   if (typeof actual === "bigint" && typeof pattern === "number") return actual === BigInt(pattern);
   if (typeof pattern !== "object" || pattern instanceof Buffer) return pattern === actual;
-  if ("$greater" in pattern) return typeof actual === "bigint" && actual > (pattern.$greater as bigint);
+  if ("$greater" in pattern) {
+    return (typeof actual === "bigint" || typeof actual === "number") && actual > (pattern.$greater as bigint);
+  }
   if (Array.isArray(actual)) {
     const hasEach = (items: unknown[]) => items.every((item) => actual.some((it) => matches(item, it)));
     const { $unordered, $contains } = pattern as Record<string, unknown[] | undefined>;
@@ -175,6 +180,62 @@ interface Stream {
 interface Worker {
   consumer: hansa.Consumer;
   deliveries: hansa.Delivery[];
+}
+
+interface Job {
+  ifValue?: string;
+  ifCall?: number;
+  extendMs?: number;
+  workMs?: number;
+  retryAfterMs?: number;
+}
+
+async function run(consumer: hansa.Consumer, args: Arguments): Promise<unknown> {
+  const jobs = args.get<Fields[]>("jobs").map((it) => {
+    const members = new Arguments(it);
+    const job = members.options<Job>("if_value", "if_call", "extend_ms", "work_ms", "retry_after_ms");
+    members.checkAllUsed();
+    return job;
+  });
+  const [untilStarted, untilFinished] = [args.get<number>("until_started"), args.get<number>("until_finished")];
+  const calls: { key: string; value?: string; attempt: number; alone?: boolean; sincePreviousMs: number }[] = [];
+  const running: string[] = [];
+  const errors: unknown[] = [];
+  const stop = new AbortController();
+  let [finished, mostRunning, mostRunningOfAKey] = [0, 0, 0];
+  let previousAt: number | undefined;
+  const handler = async (delivery: hansa.Delivery) => {
+    const { change, attempt, alone } = delivery;
+    const [key, value, now] = [change.key.toString(), change.value?.toString(), performance.now()];
+    const call = calls.push({ key, value, attempt, alone, sincePreviousMs: Math.floor(now - (previousAt ?? now)) });
+    previousAt = now;
+    mostRunning = Math.max(mostRunning, running.push(key));
+    mostRunningOfAKey = Math.max(mostRunningOfAKey, running.filter((it) => it === key).length);
+    if (call === untilStarted) stop.abort();
+    const job = jobs.find((it) => (it.ifValue ?? value) === value && (it.ifCall ?? call) === call) ?? {};
+    try {
+      if (job.extendMs !== undefined) assert.deepEqual(await consumer.extend([delivery], job.extendMs), []);
+    } catch (error) {
+      errors.push(error);
+      stop.abort();
+    }
+    if (job.workMs !== undefined) await sleep(job.workMs);
+    running.splice(running.indexOf(key), 1);
+    if (++finished === untilFinished) stop.abort();
+    if (job.retryAfterMs !== undefined) throw new RetryAfter(job.retryAfterMs, "the case asks for a retry");
+  };
+  const limit = setTimeout(() => {
+    errors.push(new Error(`the worker has not finished in time: ${inspect(calls)}`));
+    stop.abort();
+  }, LIMIT_MS);
+  await consumer
+    .run(handler, { ...args.options<hansa.RunOptions>("concurrency"), signal: stop.signal })
+    .finally(() => clearTimeout(limit));
+  if (errors.length > 0) throw errors[0];
+  const keys = [...new Set(calls.map((it) => it.key))]
+    .sort()
+    .map((key) => ({ key, values: calls.filter((it) => it.key === key).map((it) => it.value) }));
+  return { calls, keys, mostRunning, mostRunningOfAKey };
 }
 
 async function transact(on: hansa.Operations, fields: Fields[]): Promise<unknown> {
@@ -341,24 +402,41 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return { changes, cursor: held.page.cursor };
     }
     case "create_consumer":
-      return client.createConsumer(args.get("name"), args.options("keyspace", "key_prefix", "slices"));
+      return client.createConsumer(
+        args.get("name"),
+        args.options("keyspace", "key_prefix", "slices", "tries", "dead_letters"),
+      );
     case "delete_consumer":
       return client.deleteConsumer(args.get("name"));
     case "consumers":
       return { names: (await client.consumers()).map((it) => it.name) };
     case "consumer":
       return {
-        consumer: client.consumer(keyspace(), args.get("name"), args.options("fields")),
+        consumer: client.consumer(keyspace(), args.get("name"), {
+          ...args.options<hansa.ConsumerOptions>("fields"),
+          answerWithinMs: args.get("ack_timeout_ms"),
+        }),
         deliveries: [],
       } satisfies Worker;
     case "pull": {
       const [worker, signal] = [target as Worker, AbortSignal.timeout(LIMIT_MS)];
-      do worker.deliveries = await worker.consumer.pull({ signal });
-      while (worker.deliveries.length === 0);
-      return { deliveries: worker.deliveries };
+      const waitMs = args.get<number | undefined>("wait_ms");
+      const count = args.get<number | undefined>("count") ?? 1;
+      const deliveries = [];
+      do deliveries.push(...(await worker.consumer.pull({ signal, waitMs })));
+      while (waitMs === undefined && deliveries.length < count);
+      if (deliveries.length > 0) worker.deliveries = deliveries;
+      return { deliveries };
     }
+    case "extend": {
+      const { consumer, deliveries } = target as Worker;
+      return { lost: (await consumer.extend(deliveries, args.get("timeout_ms"))).length };
+    }
+    case "run":
+      return run((target as Worker).consumer, args);
     case "ack": {
       const { consumer, deliveries } = target as Worker;
+      await sleep(args.get<number | undefined>("delay_ms") ?? 0);
       const failed = deliveries.map((delivery) => ({ delivery, afterMs: 1 }));
       const lost = await (args.get("outcome") === "done" ? consumer.ack(deliveries) : consumer.ack([], failed));
       return { lost: lost.length };
