@@ -12,7 +12,8 @@
 //!   to know. After a disk loss, a second log entry can repeat a version.
 //! - R4: the entries of a page are in timestamp order. A page from a feed's cache joins several reads, so at level
 //!   `eventual` it is ordered only within each region. With `order_by_key`, it is ordered within each region and shard.
-//! - R5: the current versions of a row only increase, unless `again` is set or a deletion lies between them.
+//! - R5: the current versions of a row only increase, unless `again` is set, a deletion lies between them, or the stream later reports
+//!   that the newer one may be lost.
 //! - R6: a node accepts every cursor within the configured history, unless the node received rows instead of log
 //!   entries outside of rebalancing. This is checked even if no reader is that far behind. It also accepts the cursors that it
 //!   gives to new streams.
@@ -126,6 +127,8 @@ struct Reader {
     /// The versions delivered since the reader last went back or restarted, each with the time of its log entry.
     told_lately: BTreeMap<Version, Hlc>,
     current: BTreeMap<Row, Bytes>,
+    /// The violations of R5 that a report of lost writes can still explain. It arrives only when the cursor has passed the whole loss.
+    unexplained: Vec<String>,
     order: WriteOrder,
     /// For each page of rows, its end and the time up to which it includes the writes to those rows.
     pages: Vec<(Option<Bytes>, Hlc)>,
@@ -204,6 +207,7 @@ impl Readers {
             told: BTreeSet::new(),
             told_lately: BTreeMap::new(),
             current: BTreeMap::new(),
+            unexplained: Vec::new(),
             order: WriteOrder::default(),
             pages: Vec::new(),
         };
@@ -464,6 +468,7 @@ impl Readers {
                 }
             }
             let reader = &self.all[index];
+            self.violations.extend_from_slice(&reader.unexplained);
             let rows = node.disk.records().into_iter();
             let rows = rows.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state)));
             let rows = rows.filter(|it| it.0.shard().keyspace == keyspace && !it.0.is_internal());
@@ -567,6 +572,7 @@ impl Reader {
         (self.cursor, self.begins_with_rows) = (None, true);
         self.copy.clear();
         self.pages.clear();
+        self.unexplained.clear();
         self.current.clear();
         self.told_lately.clear();
         self.order = WriteOrder::default();
@@ -612,8 +618,12 @@ impl Reader {
                         (true, Kind::Put) => self.current.insert(row.clone(), stamp.clone()),
                         (true, _) => self.current.remove(&row).and(None),
                     };
-                    if before.is_some_and(|it| it > stamp) && !world.forgets {
-                        wrong.push(format!("R5: {change:?} is current after a newer one"));
+                    if let Some(newer) = before.filter(|it| *it > stamp && !world.forgets) {
+                        let text = format!("R5: {change:?} is current after a newer one");
+                        match world.nodes.get(&writer_of(&newer)) {
+                            Some(writer) if writer.lost_data => self.unexplained.push(text),
+                            _ => wrong.push(text),
+                        }
                     }
                 }
                 None if !is_row => {
