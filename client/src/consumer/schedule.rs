@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::acks::Verdict;
 use crate::reply::{Delivery, Handle};
 
 /// The most work that is pulled ahead of the handlers, as time and as a number of changes. Other workers cannot receive those changes.
@@ -44,6 +45,8 @@ pub(super) struct Schedule {
     running: HashMap<Bytes, Running>,
     /// The moving average of a handler's duration, or `None` until a handler has finished.
     job_time: Option<Duration>,
+    /// Whether the verdict of a handler that ran alone may be unsent. A crash of the next handler must not lose it.
+    has_ended_alone: bool,
 }
 
 impl Schedule {
@@ -54,6 +57,7 @@ impl Schedule {
             waiting: Vec::new(),
             running: HashMap::new(),
             job_time: None,
+            has_ended_alone: false,
         }
     }
 
@@ -67,7 +71,9 @@ impl Schedule {
 
     /// Returns the next delivery that may start, and counts it as running. `has_reported` says that all verdicts have been sent.
     pub(super) fn start_next(&mut self, now: Instant, has_reported: bool) -> Option<Delivery> {
-        if self.free_slots() == 0 || self.timely(now).any(|it| it.is_alone) {
+        self.has_ended_alone &= !has_reported;
+        if self.free_slots() == 0 || self.has_ended_alone || self.timely(now).any(|it| it.is_alone)
+        {
             return None;
         }
         let index = self.waiting.iter().position(|it| self.is_key_free(it))?;
@@ -91,6 +97,7 @@ impl Schedule {
     /// Records that the handler of a key has ended, and returns the handle of its delivery.
     pub(super) fn finish(&mut self, key: &Bytes, now: Instant) -> Option<Handle> {
         let running = self.running.remove(key)?;
+        self.has_ended_alone |= running.is_alone;
         let time = now - running.started;
         self.job_time = Some(self.job_time.map_or(time, |it| (it * 3 + time) / 4));
         Some(running.handle)
@@ -111,12 +118,23 @@ impl Schedule {
         due
     }
 
-    /// Removes the deliveries that have waited too long.
-    pub(super) fn take_stale(&mut self, now: Instant) -> Vec<Handle> {
+    /// Removes the deliveries that have waited too long. The retry of a job that hangs in this worker fails, so that the job can become a
+    /// dead letter.
+    pub(super) fn take_stale(&mut self, now: Instant) -> Vec<(Handle, Verdict)> {
         let limit = now + self.timeout - (self.timeout / 2).min(WAIT_MAX);
         let is_stale = |it: &mut Delivery| it.handle.deadline() <= limit;
-        let stale = self.waiting.extract_if(.., is_stale);
-        stale.map(|it| it.handle).collect()
+        let stale: Vec<Delivery> = self.waiting.extract_if(.., is_stale).collect();
+        let with_verdict = |it: Delivery| {
+            let verdict = match it.alone && !self.is_key_free(&it) {
+                true => Verdict::Failed {
+                    after: None,
+                    why: "an earlier attempt of the change is still running".to_owned(),
+                },
+                false => Verdict::Released,
+            };
+            (it.handle, verdict)
+        };
+        stale.into_iter().map(with_verdict).collect()
     }
 
     pub(super) fn take_waiting(&mut self) -> Vec<Handle> {
@@ -233,7 +251,7 @@ mod tests {
         finish(&mut schedule, "a", now + 2 * SECOND);
         assert_eq!(start_all(&mut schedule, now + 2 * SECOND), ["b"]);
         assert!(schedule.take_stale(now + 2 * SECOND).is_empty());
-        assert_eq!(schedule.take_stale(now + 3 * SECOND)[0].text, "c");
+        assert_eq!(schedule.take_stale(now + 3 * SECOND)[0].0.text, "c");
         assert!(schedule.take_extensions(now + 24 * SECOND).is_empty());
         assert_eq!(schedule.take_extensions(now + 25 * SECOND)[0].1, 7 * SECOND);
         assert!(schedule.take_extensions(now + 29 * SECOND).is_empty());
@@ -261,6 +279,7 @@ mod tests {
         assert_eq!(start_all(&mut schedule, now), ["lone"]);
         assert_eq!(schedule.demand(now), 0);
         finish(&mut schedule, "lone", now);
+        assert!(schedule.start_next(now, false).is_none());
         assert_eq!(start_all(&mut schedule, now), ["b"]);
     }
 
@@ -275,5 +294,7 @@ mod tests {
         assert_eq!(schedule.demand(now), 1);
         pull(&mut schedule, now, &["other"], true);
         assert_eq!(start_all(&mut schedule, now), ["other"]);
+        let stale = schedule.take_stale(now + WAIT_MAX);
+        assert!(matches!(stale[..], [(_, Verdict::Failed { .. })]));
     }
 }

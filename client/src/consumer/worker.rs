@@ -77,8 +77,7 @@ impl<'a> Worker<'a> {
         let mut stop = pin!(stop);
         loop {
             let now = Instant::now();
-            let stale = self.schedule.take_stale(now);
-            self.release(stale);
+            self.unsent.extend(self.schedule.take_stale(now));
             while let Some(delivery) = self.schedule.start_next(now, self.has_reported()) {
                 let key = delivery.change.key.partition.clone();
                 let acks = self.consumer.acks.clone();
@@ -113,11 +112,6 @@ impl<'a> Worker<'a> {
 
     fn has_reported(&self) -> bool {
         self.unsent.is_empty() && self.requests.is_empty()
-    }
-
-    fn release(&mut self, handles: Vec<Handle>) {
-        let released = handles.into_iter().map(|it| (it, Verdict::Released));
-        self.unsent.extend(released);
     }
 
     fn send_pull(&mut self, now: Instant) {
@@ -201,8 +195,9 @@ impl<'a> Worker<'a> {
     /// Takes no more changes, and releases those that have not started. The first error becomes the worker's result.
     fn stop(&mut self, ending: Result<(), Error>) {
         self.ending = Some(self.ending.take().unwrap_or(Ok(())).and(ending));
-        let waiting = self.schedule.take_waiting();
-        self.release(waiting);
+        let waiting = self.schedule.take_waiting().into_iter();
+        self.unsent
+            .extend(waiting.map(|it| (it, Verdict::Released)));
         // A dropped pull is canceled in the background, but the process may exit as soon as the worker has stopped.
         if let Some((_, pull)) = self.pull.take() {
             self.requests.spawn(async move {
@@ -224,7 +219,8 @@ impl Drop for Worker<'_> {
         }
         let mut unfinished = self.schedule.take_waiting();
         unfinished.extend(self.schedule.take_running());
-        self.release(unfinished);
+        let released = unfinished.into_iter().map(|it| (it, Verdict::Released));
+        self.unsent.extend(released);
         self.requests.detach_all();
         let (acks, mut unsent) = (self.consumer.acks.clone(), std::mem::take(&mut self.unsent));
         let mut handlers = std::mem::take(&mut self.handlers);
