@@ -13,7 +13,6 @@
 //! | `change_level.rs` | The levels of change streams |
 //! | `clear.rs` | Deleting a range of rows with ordinary requests |
 //! | `range.rs` | The messages of strong scans |
-//! | `spans.rs` | A cache of facts about key ranges |
 //! | `availability.rs` | The rules for when each feature must work |
 //!
 //! Other crates also reach the private modules `index`, `site_rows` and `transaction` through this module. The core uses them directly.
@@ -36,7 +35,6 @@ pub mod range;
 mod refusal;
 mod request;
 mod request_ids;
-pub mod spans;
 mod task;
 mod time;
 

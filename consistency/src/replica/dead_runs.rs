@@ -5,8 +5,11 @@
 //!
 //! Index queries find runs of the entries of dead rows in the same way. A write of a row also removes its entries from their runs.
 
+mod spans;
+
 use bytes::Bytes;
 
+use self::spans::{Span, Spans};
 use super::Replica;
 use super::summaries::{StoredRows, SummaryAudit};
 use crate::clock::Hlc;
@@ -14,7 +17,6 @@ use crate::key::{Order, Row};
 use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::session::Context;
-use crate::unstable::spans::{Span, Spans};
 
 /// Before it skips a run, a scan reads this fraction of the rows of the shortest run. It thus passes the small parts of a split run
 /// without a seek.
@@ -177,7 +179,7 @@ impl Replica {
                 run.value.context.join(&record.context());
                 runs.insert(run, bytes_max, |_, _| {});
             } else {
-                runs.split(key, bytes_max, |_| true);
+                runs.split(key, bytes_max);
             }
         }
     }

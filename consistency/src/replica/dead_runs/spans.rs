@@ -1,4 +1,4 @@
-//! A cache of facts about ranges of storage keys. The core keeps its ranges of deleted rows in it.
+//! A cache of facts about ranges of storage keys.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,16 +12,16 @@ const SPAN_BYTES: usize = 256;
 
 /// A fact about all keys in a range.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Span<T> {
+pub(crate) struct Span<T> {
     /// The range.
-    pub keys: Range<Bytes>,
+    pub(crate) keys: Range<Bytes>,
     /// The fact.
-    pub value: T,
+    pub(crate) value: T,
 }
 
 impl<T> Span<T> {
     /// Extends the range so that it also covers `other`, and all keys between the two.
-    pub fn widen(&mut self, other: &Range<Bytes>) {
+    pub(crate) fn widen(&mut self, other: &Range<Bytes>) {
         if other.start < self.keys.start {
             self.keys.start = other.start.clone();
         }
@@ -37,7 +37,7 @@ impl<T> Span<T> {
 
 /// Spans that do not overlap. When they exceed their limit, the older half is discarded.
 #[derive(Debug)]
-pub struct Spans<T> {
+pub(crate) struct Spans<T> {
     /// Each span by its start, with the number of its insertion.
     spans: BTreeMap<Bytes, (Span<T>, u64)>,
     insertions: u64,
@@ -56,17 +56,17 @@ impl<T> Default for Spans<T> {
 
 impl<T: Clone> Spans<T> {
     /// Whether there is no span.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
     /// All spans in ascending order.
-    pub fn iter(&self) -> impl Iterator<Item = &Span<T>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Span<T>> {
         self.spans.values().map(|it| &it.0)
     }
 
     /// The span that contains a key.
-    pub fn get(&self, key: &[u8]) -> Option<&Span<T>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Span<T>> {
         use std::ops::Bound::{Included, Unbounded};
         let mut before = self.spans.range::<[u8], _>((Unbounded, Included(key)));
         let (_, (span, _)) = before.next_back()?;
@@ -74,7 +74,7 @@ impl<T: Clone> Spans<T> {
     }
 
     /// The spans that overlap a range, in ascending order. The range must not be empty.
-    pub fn overlapping<'a>(
+    pub(crate) fn overlapping<'a>(
         &'a self,
         keys: &Range<Bytes>,
     ) -> impl DoubleEndedIterator<Item = &'a Span<T>> + use<'a, T> {
@@ -85,7 +85,12 @@ impl<T: Clone> Spans<T> {
     }
 
     /// Adds a span that is not empty, and unites it with the spans that it overlaps. `merge` adds the fact of such a span to the new one.
-    pub fn insert(&mut self, mut span: Span<T>, bytes_max: usize, merge: impl Fn(&mut T, &T)) {
+    pub(crate) fn insert(
+        &mut self,
+        mut span: Span<T>,
+        bytes_max: usize,
+        merge: impl Fn(&mut T, &T),
+    ) {
         let overlapped = self.overlapping(&span.keys);
         let starts: Vec<Bytes> = overlapped.map(|it| it.keys.start.clone()).collect();
         for start in starts {
@@ -99,15 +104,12 @@ impl<T: Clone> Spans<T> {
         self.trim(bytes_max);
     }
 
-    /// Removes one key from its span. `update` may change the fact of the remaining parts, and returns whether to keep them.
-    pub fn split(&mut self, key: &[u8], bytes_max: usize, update: impl FnOnce(&mut T) -> bool) {
+    /// Removes one key from its span.
+    pub(crate) fn split(&mut self, key: &[u8], bytes_max: usize) {
         let start = self.get(key).map(|it| it.keys.start.clone());
-        let Some((Span { keys, mut value }, number)) = start.and_then(|it| self.remove(&it)) else {
+        let Some((Span { keys, value }, number)) = start.and_then(|it| self.remove(&it)) else {
             return;
         };
-        if !update(&mut value) {
-            return;
-        }
         let below = keys.start..Order::Ascending.position_of(key);
         let above = Order::Descending.position_of(key)..keys.end;
         for keys in [below, above] {
@@ -161,13 +163,13 @@ mod tests {
             spans.insert(it, usize::MAX, |sum, other| *sum += other);
         }
         assert!(spans.iter().eq(&[span(b"a", b"f", 5), span(b"f", b"g", 2)]));
-        spans.split(b"c", usize::MAX, |_| true);
-        spans.split(b"f", usize::MAX, |_| false);
-        assert!(
-            spans
-                .iter()
-                .eq(&[span(b"a", b"c", 5), span(b"c\0", b"f", 5)])
-        );
+        spans.split(b"c", usize::MAX);
+        spans.split(b"f", usize::MAX);
+        assert!(spans.iter().eq(&[
+            span(b"a", b"c", 5),
+            span(b"c\0", b"f", 5),
+            span(b"f\0", b"g", 2)
+        ]));
         assert_eq!((spans.get(b"c"), spans.get(b"f")), (None, None));
     }
 
