@@ -166,6 +166,15 @@ impl Admin for NodeAdmin {
         self.service.answer(reply)
     }
 
+    async fn change_keyspaces(
+        &self,
+        request: Request<v1::ChangeKeyspacesRequest>,
+    ) -> Result<Response<v1::ChangeKeyspacesReply>, Status> {
+        let (principal, request) = (self.service.principal(&request), request.into_inner());
+        let reply = self.service.change_keyspaces(&principal, &request).await;
+        self.service.answer(reply)
+    }
+
     async fn restore_progress(
         &self,
         request: Request<v1::RestoreProgressRequest>,

@@ -337,6 +337,7 @@ impl Service {
             moving: self.moving(names),
             store_bytes: self.metrics.store_bytes(),
             table_keyspaces: self.table_keyspaces(),
+            application_keyspaces: names.application_keyspaces().into_iter().collect(),
             absent: super::topology::absent(names),
             dropped: names.dropped().map(dropped).collect(),
             may_apply: self.driver.status().may_configure,

@@ -238,7 +238,8 @@ impl Service {
         let created = self.recorded(principal, "create_index", Some(id), about, created);
         let is_changed = created.await?;
         if spec.unique {
-            self.await_catalog_on_peers(deadline).await;
+            let version = self.applied_catalog().version;
+            self.await_catalog_on_peers(version, deadline).await;
         }
         Ok(is_changed)
     }
@@ -267,7 +268,8 @@ impl Service {
         let is_changed = dropped.await?;
         let changed_ms = self.applied_catalog().catalog.unique_changed_ms(id);
         if changed_ms.is_some() {
-            self.await_catalog_on_peers(deadline).await;
+            let version = self.applied_catalog().version;
+            self.await_catalog_on_peers(version, deadline).await;
         }
         Ok(is_changed)
     }

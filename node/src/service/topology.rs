@@ -18,10 +18,12 @@
 //! 5. `topology/offer.rs`: restarting with a peer's configuration instead of the topology file.
 //! 6. `topology/lost.rs`: changes that would move a lost keyspace.
 //! 7. `topology/tables.rs`: the keyspaces that DynamoDB tables use.
+//! 8. `topology/keyspaces.rs`: the changes that applications make to keyspaces.
 
 mod defaults;
 mod eviction;
 mod joining;
+mod keyspaces;
 mod lost;
 mod offer;
 mod tables;
@@ -43,7 +45,7 @@ use tokio::task::spawn_blocking;
 use self::joining::JoiningNodes;
 pub(crate) use self::offer::Offer;
 use super::Service;
-use super::proposals::undecided;
+use super::proposals::{ChangeTurn, undecided};
 use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
@@ -262,7 +264,8 @@ fn requested_topology(
             ));
         }
     };
-    let requested = fleet.requested(&running, file, &request.set, protected);
+    let protected = protected | &names.application_keyspaces();
+    let requested = fleet.requested(&running, file, &request.set, &protected);
     requested.map_err(|error| {
         let is_of_override = |it: &Problem| matches!(it.place, Place::Flag(_));
         match error.problems.iter().any(is_of_override) {
@@ -470,7 +473,7 @@ impl Service {
         }
     }
 
-    /// Every purge must use this function, so that it does not inherit what a rejected purge has recorded.
+    /// Every purge must record the losses first, so that it does not inherit what a rejected purge has recorded.
     async fn record_losses_and_decide(
         self: &Arc<Service>,
         request: &v1::ApplyTopologyRequest,
@@ -494,41 +497,15 @@ impl Service {
         let max_rate = NonZeroU64::new(request.max_rate);
         loop {
             let (known, before) = (turn.newest(), self.names());
-            let PlannedTopology {
-                names: next,
-                description,
-                given_up,
-                reply,
-                ..
-            } = self.validate(&before, request).await?;
-            let change = Change::Topology {
-                topology: Arc::clone(next.topology()),
-                description,
-                given_up: given_up.clone(),
-                max_rate,
-            };
-            // Find the configuration version on which the proposal is based. Once an operator has applied a topology, `before` comes from
-            // the configuration, and its version may be newer than that of `known`. Until then, `before` comes from the topology file and
-            // has no version, so use the version of `known`.
-            let unapplied = known.filter(|it| !it.is_applied());
-            let after = unapplied.map_or(before.version(), |it| it.version);
-            turn.propose(after, change).await?;
-            let now = self.names();
-            if now.version() > after
-                && (now.decided(), now.topology()) == (next.decided(), next.topology())
-                && !given_up.iter().any(|it| is_active_member(&now, *it))
-                && now
-                    .under_way()
-                    .zip(max_rate)
-                    .is_none_or(|(it, rate)| it.max_rate == rate)
-            {
-                let configuration_version = now.version();
+            let planned = self.validate(&before, request).await?;
+            let proposal = self.propose_topology(&mut turn, known, &before, &planned, max_rate);
+            if let Some(configuration_version) = proposal.await? {
                 return Ok(v1::ApplyTopologyReply {
                     configuration_version,
-                    ..reply
+                    ..planned.reply
                 });
             }
-            if !reply.changes.is_empty() && now.epoch() > reply.epoch {
+            if !planned.reply.changes.is_empty() && self.names().epoch() > planned.reply.epoch {
                 // The topology is already past the epoch of this change. Intermediate versions are not retained, so it is unknown
                 // whether this change was one of them.
                 return Err(undecided(
@@ -537,6 +514,40 @@ impl Service {
                 ));
             }
         }
+    }
+
+    /// Proposes a topology that was planned from `before`, which was read after `known`. Returns the configuration version if that
+    /// topology is now in effect, or `None` if another change was decided.
+    async fn propose_topology(
+        &self,
+        turn: &mut ChangeTurn<'_>,
+        known: Option<Arc<Configuration>>,
+        before: &Names,
+        planned: &PlannedTopology,
+        max_rate: Option<NonZeroU64>,
+    ) -> Result<Option<u64>, Failure> {
+        let (next, given_up) = (&planned.names, &planned.given_up);
+        let change = Change::Topology {
+            topology: Arc::clone(next.topology()),
+            description: planned.description.clone(),
+            given_up: given_up.clone(),
+            max_rate,
+        };
+        // Find the configuration version on which the proposal is based. Once an operator has applied a topology, `before` comes from
+        // the configuration, and its version may be newer than that of `known`. Until then, `before` comes from the topology file and
+        // has no version, so use the version of `known`.
+        let unapplied = known.filter(|it| !it.is_applied());
+        let after = unapplied.map_or(before.version(), |it| it.version);
+        turn.propose(after, change).await?;
+        let now = self.names();
+        let is_in_effect = now.version() > after
+            && (now.decided(), now.topology()) == (next.decided(), next.topology())
+            && !given_up.iter().any(|it| is_active_member(&now, *it))
+            && now
+                .under_way()
+                .zip(max_rate)
+                .is_none_or(|(it, rate)| it.max_rate == rate);
+        Ok(is_in_effect.then(|| now.version()))
     }
 
     /// Rejects the force-removal of a reachable node, which can leave without data loss.

@@ -570,6 +570,7 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
         ],
         // These calls return no values. The user may make some of them.
         ("Admin", "Status" | "Topology" | "Metrics" | "HotKeys" | "Repair" | "Compact")
+        | ("Admin", "ChangeKeyspaces")
         | ("Cluster", "Check" | "Join")
         | ("Security", "Keys")
         | ("Sites", "List" | "Describe") => vec![(json!({}), "")],

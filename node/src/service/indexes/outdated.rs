@@ -126,10 +126,10 @@ impl Service {
         timeout(patience, caught_up).await.is_ok()
     }
 
-    /// Waits until the peers that respond have applied this node's catalog. Every quorum includes one of them, so the core then rejects a
+    /// Waits until the peers that respond have applied this configuration version. Every quorum includes one of them, so the core then rejects a
     /// write that any node plans under an older catalog. Their listings also show the change.
-    pub(super) async fn await_catalog_on_peers(&self, deadline: Instant) {
-        let (version, status) = (self.applied_catalog().version, self.driver.status());
+    pub(in crate::service) async fn await_catalog_on_peers(&self, version: u64, deadline: Instant) {
+        let status = self.driver.status();
         let peers = status.peers.iter();
         let waits = join_all(peers.map(|it| self.await_catalog_on(it, version)));
         let patience = deadline.saturating_duration_since(Instant::now()) / 2;

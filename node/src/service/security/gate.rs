@@ -28,6 +28,7 @@ pub(crate) const CALLS: &[(&str, &str, Verb)] = &[
     ("/hansa.v1.Admin/HotKeys", "hot_keys", Verb::Status),
     ("/hansa.v1.Admin/Repair", "repair", Verb::Status),
     ("/hansa.v1.Admin/Compact", "compact", Verb::Status),
+    ("/hansa.v1.Admin/ChangeKeyspaces", "change_keyspaces", Verb::Status),
     ("/hansa.v1.Admin/Metrics", "metrics", Verb::Metrics),
     ("/hansa.v1.Admin/Digest", "digest", Verb::Operate),
     ("/hansa.v1.Admin/SetLink", "set_link", Verb::Operate),

@@ -225,6 +225,9 @@ impl Names {
             dropped,
             ..self.numbers()
         };
+        numbers
+            .application_keyspaces
+            .retain(|it| next.has_keyspace(it));
         if self.under_way().is_none() {
             numbers.previous_zones.clone_from(&self.decided.zones);
         }
@@ -252,6 +255,20 @@ impl Names {
         if let Some(numbers) = &mut self.numbers {
             numbers.dropped.mark_omitted(name);
         }
+    }
+
+    /// The keyspaces that applications have created. An operator does not know them, so a file need not list them.
+    pub(crate) fn application_keyspaces(&self) -> BTreeSet<String> {
+        let numbers = self.numbers.as_ref();
+        numbers.map_or_else(BTreeSet::new, |it| it.application_keyspaces.clone())
+    }
+
+    /// Adds a keyspace to [`Names::application_keyspaces`] until it is dropped.
+    pub(crate) fn mark_created_by_application(&mut self, name: &str) {
+        let numbers = self
+            .numbers
+            .get_or_insert_with(|| Numbers::of(&self.described));
+        numbers.application_keyspaces.insert(name.to_owned());
     }
 
     /// A warning with advice for each dropped keyspace that only a file's omission has dropped, while its data is kept.

@@ -83,6 +83,9 @@ pub(crate) struct Numbers {
     /// The zones before the current rebalancing, which a rollback restores. Meaningless if no rebalancing is in progress.
     #[serde(default, skip_serializing_if = "Zones::is_empty")]
     pub(super) previous_zones: Zones,
+    /// The existing keyspaces that applications have created. Versions before 0.5.0 remove these marks when they change the topology.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) application_keyspaces: BTreeSet<String>,
 }
 
 /// The holder of a node number.
@@ -110,6 +113,7 @@ impl Numbers {
             dropped: Dropped::default(),
             witnesses: BTreeSet::new(),
             previous_zones: Zones::new(),
+            application_keyspaces: BTreeSet::new(),
         };
         none.assigned(file, &|_| false, 0, 0)
     }

@@ -79,6 +79,8 @@ struct NodeTopology {
     dropped: Vec<DroppedKeyspace>,
     /// The keyspaces that hold DynamoDB tables or their definitions, if the node serves that API.
     table_keyspaces: Vec<String>,
+    /// The keyspaces that applications have created, which a file need not list.
+    application_keyspaces: BTreeSet<String>,
     /// The levels from `hansa tune apply` that differ from those of the topology, by keyspace.
     tuned_levels: BTreeMap<String, String>,
 }
@@ -180,7 +182,8 @@ impl TargetTopology<'_> {
         let mut pool = its.pool.clone();
         pool.fleet.leaving = self.leave.to_vec();
         let file = self.file.as_ref().map(File::source);
-        let protected = protected.iter().cloned().collect();
+        let protected = protected.iter().chain(&its.application_keyspaces);
+        let protected = protected.cloned().collect();
         pool.requested(&its.described, file, &self.set, &protected)
     }
 }
@@ -207,6 +210,7 @@ impl RunningTopology {
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
                 table_keyspaces: reply.table_keyspaces.clone(),
+                application_keyspaces: reply.application_keyspaces.iter().cloned().collect(),
                 tuned_levels: tuned
                     .map(|it| (it.name.clone(), it.default_level.clone()))
                     .collect(),
@@ -448,9 +452,12 @@ fn drift(file: &File<'_>, listed: &TopologySpec, running: &RunningTopology) -> C
         let changes = match its.version {
             0 => its.described.changes_to(listed),
             _ => {
-                let wanted =
-                    its.pool
-                        .requested(&its.described, Some(file.source()), &[], &BTreeSet::new());
+                let wanted = its.pool.requested(
+                    &its.described,
+                    Some(file.source()),
+                    &[],
+                    &its.application_keyspaces,
+                );
                 let mut changes = its.described.drift_of(listed);
                 let kept = wanted.map(|it| it.kept).unwrap_or_default();
                 changes.retain(|it| {

@@ -82,6 +82,10 @@ fn rejected_only(message: &str) -> Option<Examples> {
         "EraseRequest" => it.illegal(unknown, json!({"keys": "missing"})),
         "ResetSiteRequest" => it.illegal(unknown, json!({"name": "missing"})),
         "ConfirmTimeRequest" => it.illegal("a wrong time", json!({"calendar_time_ms": 1})),
+        "ChangeKeyspacesRequest" => {
+            let create = list(100_000, |_| json!({"name": "a"}));
+            it.illegal("100,000 keyspaces", json!({"create": create}))
+        }
         "ApplyTopologyRequest" => {
             let values = list(4097, |_| json!("a=1"));
             let plan = |file: String| json!({"plan_only": true, "file": file});

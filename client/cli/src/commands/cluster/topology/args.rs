@@ -48,8 +48,9 @@ find their peers. The order of entries in the file is ignored, and an old epoch 
 Adding or removing nodes starts rebalancing. Start new nodes with `hansa serve --join`, and keep departing nodes \
 running until rebalancing has finished.
 
-A keyspace that the file does not list is dropped, unless DynamoDB tables use it, the file has `keep_unlisted_keyspaces = true`, \
-or you pass --keep-unlisted-keyspaces. In a terminal, the command asks first. Requests to a dropped keyspace are rejected \
+A keyspace that the file does not list is dropped, unless DynamoDB tables use it, an SDK has created it, \
+the file has `keep_unlisted_keyspaces = true`, or you pass --keep-unlisted-keyspaces. \
+In a terminal, the command asks first. Requests to a dropped keyspace are rejected \
 immediately. Its data is kept for 24 hours, and `hansa check` shows the command that brings it back.
 
 Examples:
