@@ -24,13 +24,13 @@ fn hansa(folder: &Path, line: &str) -> Command {
 }
 
 /// A running `hansa dev`, and the line that it has printed.
-struct Dev {
+pub(crate) struct Dev {
     process: Running,
     printed: Json,
 }
 
 impl Dev {
-    fn start(folder: &Path, options: &str) -> Dev {
+    pub(crate) fn start(folder: &Path, options: &str) -> Dev {
         let mut command = hansa(
             folder,
             &format!("dev --free-ports --parent-pipe -o jsonl {options}"),
@@ -40,16 +40,19 @@ impl Dev {
         let mut line = String::new();
         let mut output = BufReader::new(process.0.stdout.take().unwrap());
         output.read_line(&mut line).unwrap();
-        let printed = serde_json::from_str(&line).unwrap();
+        let printed: Json = serde_json::from_str(&line).unwrap();
+        let mut schema: Json = serde_json::from_str(include_str!("../../src/schema.json")).unwrap();
+        schema["$ref"] = "#/$defs/dev".into();
+        jsonschema::validate(&schema, &printed).unwrap();
         Dev { process, printed }
     }
 
-    fn field(&self, name: &str) -> &str {
+    pub(crate) fn field(&self, name: &str) -> &str {
         self.printed[name].as_str().unwrap()
     }
 
     /// Runs a command that must succeed at its first attempt, and returns its output.
-    fn ok(&self, line: &str) -> String {
+    pub(crate) fn ok(&self, line: &str) -> String {
         let mut command = hansa(&std::env::temp_dir(), line);
         command.env("HANSA_ENDPOINTS", self.field("endpoint"));
         let output = command.output().unwrap();
