@@ -229,6 +229,16 @@ impl Admin {
         self.bounded(client.apply_topology(wanted), lost).await
     }
 
+    pub(crate) async fn change_keyspaces(
+        &self,
+        request: v1::ChangeKeyspacesRequest,
+    ) -> Result<(), Error> {
+        let mut client = self.client.clone();
+        self.bounded(client.change_keyspaces(request), Applied::Maybe)
+            .await
+            .map(drop)
+    }
+
     /// Announces that a node is waiting to join a region, and returns the topology. The
     /// announcement expires unless it is repeated.
     ///

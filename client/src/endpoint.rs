@@ -249,12 +249,15 @@ impl Endpoint {
         }
     }
 
-    /// Returns the topology that the node is using. The handshake comes first, to verify that the node belongs to this
-    /// cluster.
-    pub(crate) async fn topology(self: &Arc<Self>) -> Result<TopologyReply, Error> {
+    /// Connects to the node's `Admin` service. The handshake comes first, to verify that the node belongs to this cluster.
+    pub(crate) async fn admin(self: &Arc<Self>) -> Result<Admin, Error> {
         self.stream().await?;
-        let admin = Admin::at(&self.url, &self.address, self.connect_timeout).await?;
-        admin.topology().await
+        Admin::at(&self.url, &self.address, self.connect_timeout).await
+    }
+
+    /// Returns the topology that the node is using.
+    pub(crate) async fn topology(self: &Arc<Self>) -> Result<TopologyReply, Error> {
+        self.admin().await?.topology().await
     }
 
     /// Records that another endpoint answered a hedged read first.

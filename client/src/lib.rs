@@ -37,6 +37,7 @@
 //! * [`Changes`] streams the changes to a keyspace and fails over between regions.
 //! * [`Consumer`] runs a handler for each change. The cluster stores its position.
 //! * [`Lock`] is a lock with a renewed lease and a fencing number.
+//! * [`KeyspaceSpec`] defines a keyspace, and [`testing::TestDatabase`] gives a test its own keyspaces.
 //! * [`Receipt`] is part of every reply. It reports the level reached, the staleness, the nodes
 //!   involved and the number of round trips between regions.
 //! * [`Error`] reports whether a failed write may have been [applied](Error::applied). It also has
@@ -132,7 +133,8 @@
 //! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
 //! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs`, `index.rs`,
-//! `lock.rs` and `transaction.rs`. `admin.rs` calls one node directly.
+//! `lock.rs` and `transaction.rs`. `admin.rs` calls one node directly. `keyspaces.rs` manages keyspaces
+//! through it, and `testing.rs` provides keyspaces for tests.
 
 #![forbid(unsafe_code)]
 
@@ -167,6 +169,7 @@ mod fence;
 mod hedge;
 mod index;
 mod key;
+mod keyspaces;
 mod liveness;
 mod lock;
 mod operations;
@@ -183,6 +186,7 @@ mod route;
 mod server_time;
 mod session;
 mod stall;
+pub mod testing;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -214,6 +218,7 @@ pub use fence::Fenced;
 pub use index::query::{IndexQuery, IndexValue};
 pub use index::{IndexSpec, IndexType};
 pub use key::{Field, Key};
+pub use keyspaces::{KeyspaceSpec, KeyspaceType};
 pub use lock::{Lock, LockBuilder};
 pub use operations::Expect;
 pub use pages::{Paged, Pages};

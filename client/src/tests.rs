@@ -13,6 +13,7 @@ mod failover;
 mod fields;
 mod health;
 mod indexes;
+mod keyspaces;
 mod locks;
 mod naming;
 mod operations;

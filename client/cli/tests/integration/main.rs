@@ -13,6 +13,7 @@ mod config;
 mod conformance;
 mod dev;
 mod indexes;
+mod keyspaces;
 mod kv;
 mod nodes;
 mod ranges;

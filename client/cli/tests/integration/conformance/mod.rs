@@ -1,10 +1,11 @@
 //! Runs the SDK conformance suite through the Rust SDK. `client/conformance/README.md` defines the
 //! format of the cases.
 //!
-//! This file starts the cluster and runs the steps. `operations.rs`, `indexes.rs`, `transactions.rs`
-//! and `workers.rs` make the calls, and `values.rs` reads arguments and compares results.
+//! This file starts the cluster and runs the steps. `operations.rs`, `indexes.rs`, `keyspaces.rs`,
+//! `transactions.rs` and `workers.rs` make the calls, and `values.rs` reads arguments and compares results.
 
 mod indexes;
+mod keyspaces;
 mod operations;
 mod transactions;
 mod values;

@@ -12,7 +12,7 @@ use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
 
 use super::values::{Arguments, from_bytes};
-use super::{indexes, transactions, workers};
+use super::{indexes, keyspaces, transactions, workers};
 
 /// The SDK object on which a step of a test case calls its operation.
 #[derive(Clone)]
@@ -194,6 +194,11 @@ pub(super) async fn perform(
             "create_index" | "list_indexes" | "verify_index" | "drop_index",
             Target::Client(client),
         ) => indexes::manage(operation, client, arguments).await?,
+        (
+            "create_keyspaces" | "list_keyspaces" | "set_keyspace_ttl" | "drop_keyspaces"
+            | "purge_keyspaces",
+            Target::Client(client),
+        ) => keyspaces::manage(operation, client, arguments).await?,
         ("scan" | "query" | "query_index" | "fields" | "members" | "partition_keys", _) => {
             list(operation, target, arguments).await?
         }
