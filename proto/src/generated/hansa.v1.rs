@@ -4085,6 +4085,73 @@ pub mod kv_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Changes to keyspaces. Each name may appear only once in the whole request. An empty request changes nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeKeyspacesRequest {
+    /// The keyspaces to create unless they exist. Creating a dropped keyspace that is not purged yet restores its data.
+    /// A topology file that does not list a keyspace created in this way does not drop it.
+    #[prost(message, repeated, tag = "1")]
+    pub create: ::prost::alloc::vec::Vec<KeyspaceDefinition>,
+    /// The keyspaces to drop. Their data is kept for 24 hours. Names that do not exist are ignored.
+    #[prost(string, repeated, tag = "2")]
+    pub drop: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keyspaces, dropped or not, to delete with their data at once. Names that do not exist are ignored.
+    #[prost(string, repeated, tag = "3")]
+    pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keyspaces whose TTL changes. The TTL applies to new writes.
+    #[prost(message, repeated, tag = "4")]
+    pub set_ttl: ::prost::alloc::vec::Vec<KeyspaceTtl>,
+}
+/// The settings of a keyspace, as in a topology file. `name` and `type` are required. Any other field that is empty or 0
+/// has its default in a new keyspace, and is not compared with an existing keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceDefinition {
+    /// 1 to 64 characters from a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map` or `bundle`.
+    #[prost(string, tag = "2")]
+    pub r#type: ::prost::alloc::string::String,
+    /// The default time to live in milliseconds, from 1 s to 3650 days. By default, values do not expire.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    /// `eventual`, `session` or `strong`. The default is `eventual`, or `strong` for a `bundle` or `strong_only` keyspace
+    /// with a global quorum.
+    #[prost(string, tag = "4")]
+    pub default_level: ::prost::alloc::string::String,
+    /// `strong_wins` (the default) or `strong_only`.
+    #[prost(string, tag = "5")]
+    pub mixing: ::prost::alloc::string::String,
+    /// `global` (the default), or `region` for a keyspace that offers level regional in place of level strong.
+    #[prost(string, tag = "6")]
+    pub quorum: ::prost::alloc::string::String,
+    /// The regions that store the keyspace, in any order. The default is all regions.
+    #[prost(string, repeated, tag = "7")]
+    pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of replicas of each shard in each region. The default is 1.
+    #[prost(uint32, tag = "8")]
+    pub replicas: u32,
+    /// The number of shards. The default is 64.
+    #[prost(uint32, tag = "9")]
+    pub shards: u32,
+}
+/// The new default time to live of a keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyspaceTtl {
+    /// The name of the keyspace.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// In milliseconds, from 1 s to 3650 days. 0 removes the TTL, which only a keyspace of type `register` allows.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+}
+/// The reply to a successful ChangeKeyspaces.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeKeyspacesReply {
+    /// A topology epoch that includes the changes.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
 /// A request to adopt a jump of the clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmTimeRequest {
@@ -4533,6 +4600,9 @@ pub struct TopologyReply {
     /// The keyspaces that hold DynamoDB tables or their definitions. Empty if the node does not serve the DynamoDB API.
     #[prost(string, repeated, tag = "14")]
     pub table_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The keyspaces that ChangeKeyspaces has created. A topology file need not list them.
+    #[prost(string, repeated, tag = "15")]
+    pub application_keyspaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A dropped keyspace that can still be restored.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5480,7 +5550,7 @@ pub mod admin_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Reports a node's status, topology, digests and conflicts, and supports backups and maintenance. It also
-    /// controls the network links of a demo. Use the Cluster service to change the topology.
+    /// controls the network links of a demo. Except for ChangeKeyspaces, use the Cluster service to change the topology.
     #[derive(Debug, Clone)]
     pub struct AdminClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -6007,6 +6077,48 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("hansa.v1.Admin", "ConfirmTime"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates, drops and purges keyspaces and sets their TTLs, in one topology change that is applied completely or not
+        /// at all. To list the keyspaces, call Topology. The call returns when every node that responds uses the change, so
+        /// the caller can use a new keyspace at once. It is idempotent: many clients can send the same request at the same
+        /// time, and a client can repeat it at any node after an unknown outcome. Allow it 30 s.
+        ///
+        /// A request that only creates keyspaces that already exist changes nothing. It needs only the `status` permission,
+        /// and also succeeds in a region that is cut off. Any other request needs the `access` permission and a majority of
+        /// regions, or all regions for the cluster's first topology change.
+        ///
+        /// Errors have the same form as in `kv.proto`:
+        ///
+        /// * INVALID: a name or a setting is invalid, or a name appears twice.
+        /// * CHANGE_REFUSED: a keyspace exists with other settings, a keyspace cannot be dropped, or a limit is reached.
+        /// * UNKNOWN_KEYSPACE: `set_ttl` names a keyspace that does not exist.
+        /// * CHANGE_UNDER_WAY: a purge has to wait until rebalancing ends. So does a creation, if rebalancing misses a node.
+        /// * QUORUM_UNREACHABLE, OVERLOADED, CONTENDED, UNKNOWN_OUTCOME: repeat the request, at this node or at another.
+        /// * NOT_SERVED, or the gRPC code UNIMPLEMENTED without a reason: the node is older than version 0.5.0. Try another
+        ///  node. Only the receiving node needs that version.
+        pub async fn change_keyspaces(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeKeyspacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeKeyspacesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/ChangeKeyspaces",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("hansa.v1.Admin", "ChangeKeyspaces"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6216,9 +6328,36 @@ pub mod admin_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Creates, drops and purges keyspaces and sets their TTLs, in one topology change that is applied completely or not
+        /// at all. To list the keyspaces, call Topology. The call returns when every node that responds uses the change, so
+        /// the caller can use a new keyspace at once. It is idempotent: many clients can send the same request at the same
+        /// time, and a client can repeat it at any node after an unknown outcome. Allow it 30 s.
+        ///
+        /// A request that only creates keyspaces that already exist changes nothing. It needs only the `status` permission,
+        /// and also succeeds in a region that is cut off. Any other request needs the `access` permission and a majority of
+        /// regions, or all regions for the cluster's first topology change.
+        ///
+        /// Errors have the same form as in `kv.proto`:
+        ///
+        /// * INVALID: a name or a setting is invalid, or a name appears twice.
+        /// * CHANGE_REFUSED: a keyspace exists with other settings, a keyspace cannot be dropped, or a limit is reached.
+        /// * UNKNOWN_KEYSPACE: `set_ttl` names a keyspace that does not exist.
+        /// * CHANGE_UNDER_WAY: a purge has to wait until rebalancing ends. So does a creation, if rebalancing misses a node.
+        /// * QUORUM_UNREACHABLE, OVERLOADED, CONTENDED, UNKNOWN_OUTCOME: repeat the request, at this node or at another.
+        /// * NOT_SERVED, or the gRPC code UNIMPLEMENTED without a reason: the node is older than version 0.5.0. Try another
+        ///  node. Only the receiving node needs that version.
+        async fn change_keyspaces(
+            &self,
+            request: tonic::Request<super::ChangeKeyspacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeKeyspacesReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
     }
     /// Reports a node's status, topology, digests and conflicts, and supports backups and maintenance. It also
-    /// controls the network links of a demo. Use the Cluster service to change the topology.
+    /// controls the network links of a demo. Except for ChangeKeyspaces, use the Cluster service to change the topology.
     #[derive(Debug)]
     pub struct AdminServer<T> {
         inner: Arc<T>,
@@ -7164,6 +7303,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/hansa.v1.Admin/ChangeKeyspaces" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeKeyspacesSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ChangeKeyspacesRequest>
+                    for ChangeKeyspacesSvc<T> {
+                        type Response = super::ChangeKeyspacesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeKeyspacesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::change_keyspaces(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeKeyspacesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -7217,7 +7401,7 @@ pub struct JoinRequest {
 pub struct ApplyTopologyRequest {
     /// The contents of a topology file, or empty to start from the current topology. The file's `epoch` and the
     /// order of its entries are ignored. A keyspace that the file does not list is dropped, unless DynamoDB tables use
-    /// it, or the file or `set` has `keep_unlisted_keyspaces=true`.
+    /// it, `Admin.ChangeKeyspaces` has created it, or the file or `set` has `keep_unlisted_keyspaces=true`.
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
     /// Edits to apply on top of `file`, each in the form `PATH=VALUE`. A path is `keyspaces.NAME.FIELD`,
