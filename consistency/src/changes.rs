@@ -15,6 +15,7 @@
 //! - A *change* reports a new version of a row. For a register, it contains the value of that version, and it is *current* if the row still
 //!   has that version. For a counter or another merging type, a log entry holds only a delta that a client cannot interpret, so the change
 //!   contains the row's present value.
+//! - A touch is reported as another change with the same etag and a later expiry.
 //!
 //! # Example
 //!
@@ -308,7 +309,7 @@ struct ChangeReader<'a> {
     /// `None`.
     reported: BTreeSet<(Row, Option<Stamp>)>,
     /// At level strong, the newest version of each row that this read has reported, and the timestamp of its entry.
-    newest: BTreeMap<Row, (Stamp, Hlc)>,
+    newest: BTreeMap<Row, (chosen::Version, Hlc)>,
     /// The versions that an earlier read may have reported, each with its index in `changes`.
     possible_repeats: Vec<(usize, Stamp)>,
     seen: Context,
@@ -494,12 +495,18 @@ impl ChangeReader<'_> {
     fn report(&mut self, change: &Change, region: RegionId, entry: &Entry) -> Result<(), Damaged> {
         let (row, stamp) = (&change.row, change.state.stamp().copied());
         let repeats = self.resolved.rules.broken(Mutant::ToldAtEachEntry);
-        if !self.reported.insert((row.clone(), stamp)) && !repeats {
+        let version = (row.clone(), stamp);
+        if self.reported.contains(&version) && !repeats {
             return Ok(());
         }
         let record = self.record(row)?;
         let shows = |it: &&Record| it.state.stamp() == stamp.as_ref();
         let shown = record.as_ref().filter(shows);
+        // The touch of a replaced version has no effect, and must not follow a delete in the stream.
+        if entry.is_touch() && shown.is_none() {
+            return Ok(());
+        }
+        self.reported.insert(version);
         if shown.is_some_and(|it| self.from.has_told(&it.touched)) && !repeats {
             return Ok(());
         }
@@ -533,7 +540,9 @@ impl ChangeReader<'_> {
             || may_be_collected
             || is_regional
             || record.is_none_or(|it| it.chosen > Ballot::ZERO);
-        if let Some(stamp) = stamp.filter(|it| is_strong && self.may_be_repeat(it) && !repeats) {
+        // A touch has a new expiry, and its version can be so old that the search would read the whole history.
+        let may_repeat = is_strong && !entry.is_touch() && !repeats;
+        if let Some(stamp) = stamp.filter(|it| may_repeat && self.may_be_repeat(it)) {
             self.possible_repeats.push((self.changes.len(), stamp));
         }
         self.changes.push(reported);

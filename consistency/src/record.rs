@@ -59,12 +59,16 @@ pub struct Entry {
     pub changes: Vec<Change>,
     /// Fields that older versions do not know, but preserve and forward. From stored format 4 on, the first field is the time at which the
     /// changes took effect, if that was before they were logged. The tag of a transaction can follow. From stored format 5 on, the
-    /// maximum time is instead followed by the sessions of the further requests that share the entry.
+    /// maximum time is instead followed by the sessions of the further requests that share the entry. From stored format 6 on, the
+    /// time just below the maximum marks a touch.
     pub extension: Bytes,
 }
 
 /// The start of the extension of an entry that several requests share. As a time, it is never before the entry's timestamp.
 const SHARED: [u8; 8] = u64::MAX.to_be_bytes();
+
+/// The extension of the entry of an eventual or session touch. As a time, it is never before the entry's timestamp.
+const TOUCH: [u8; 8] = (u64::MAX - 1).to_be_bytes();
 
 impl Entry {
     /// The extension of an entry whose changes took effect at this earlier time.
@@ -80,6 +84,18 @@ impl Entry {
             extension.extend_from_slice(&session.to_be_bytes());
         }
         extension.into()
+    }
+
+    /// The extension that [`Entry::is_touch`] recognizes.
+    pub(crate) fn extension_for_touch() -> Bytes {
+        Bytes::from_static(&TOUCH)
+    }
+
+    /// Whether the entry only extends the expiry of a version that another entry has written. A strong touch is logged like any other
+    /// chosen value instead.
+    #[doc(hidden)]
+    pub fn is_touch(&self) -> bool {
+        self.extension[..] == TOUCH
     }
 
     /// The IDs of all requests that created the entry.
@@ -153,7 +169,8 @@ impl Record {
         ends.then(|| self.touched.newest().max(self.state.expires_at()))
     }
 
-    /// Whether the row is a register whose winning write belongs to the ballot `chosen`. Its state then equals the value of that ballot.
+    /// Whether the row is a register whose winning write belongs to the ballot `chosen`. Its state then equals the value of that ballot,
+    /// except that a touch may have extended it.
     pub(crate) fn is_chosen_write(&self) -> bool {
         let tag = self.state.stamp().map(|it| it.tag);
         self.chosen != Ballot::ZERO

@@ -7,7 +7,7 @@
 //!
 //! | Type | State and merge rule |
 //! | --- | --- |
-//! | Register | The write with the higher [`Stamp`] wins. Built on `crdts::LWWReg`. |
+//! | Register | The write with the higher [`Stamp`] wins, and among equal stamps the later expiry. Built on `crdts::LWWReg`. |
 //! | Counter | Totals of increments and decrements per actor, and the totals that deletes observed. The maximum wins. |
 //! | Quota | A counter that never goes below zero, with a share for each node. |
 //! | Distinct count | The highest rank in each hash bucket. |
@@ -29,6 +29,7 @@
 //! | --- | --- |
 //! | `counter.rs` | Counters |
 //! | `expiring.rs` | Time to live for counters and set elements |
+//! | `touch.rs` | Extending the expiry of a register |
 //! | `quota.rs` | Quotas |
 //! | `distinct.rs` | Distinct counts |
 //! | `siblings.rs` | Multi-value registers |
@@ -58,6 +59,7 @@ mod quota;
 mod restore;
 mod shift;
 mod siblings;
+mod touch;
 
 pub use causal_history::CausalHistory;
 #[doc(hidden)]
@@ -69,6 +71,7 @@ pub(crate) use expiring::{Update, Writer};
 pub use quota::Quota;
 pub use restore::Restorer;
 pub use siblings::{Seen, Siblings, Unwritable};
+pub(crate) use touch::Touch;
 
 /// The contents of a register write.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -219,9 +222,10 @@ impl State {
     pub fn merge(&mut self, other: &State) -> bool {
         match (self, other) {
             (State::Register(mine), State::Register(theirs)) => {
-                let wins = theirs.marker > mine.marker;
+                let wins =
+                    (theirs.marker, theirs.val.expires_at) > (mine.marker, mine.val.expires_at);
                 if wins {
-                    mine.merge(theirs.clone());
+                    *mine = theirs.clone();
                 }
                 wins
             }

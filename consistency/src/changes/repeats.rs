@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::chosen::{chosen, supersedes};
+use super::chosen::{Version, chosen, supersedes};
 use super::{ChangeReader, ChangesError};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
@@ -19,7 +19,7 @@ use crate::record::{Change, Entry};
 use crate::version::Stamp;
 
 /// The possibly repeated versions of each row of one shard, each with its index in `ChangeReader::changes`.
-type RowVersions = BTreeMap<Row, Vec<(Stamp, usize)>>;
+type RowVersions = BTreeMap<Row, Vec<(Version, usize)>>;
 
 impl ChangeReader<'_> {
     /// Whether an entry at or below the cursor may contain this version. Such an entry cannot be older than the version, because a node
@@ -33,12 +33,14 @@ impl ChangeReader<'_> {
     }
 
     /// Whether reporting `version` would be a repeat for a reader that has already received this change of `entry`.
-    fn makes_repeat(&self, change: &Change, entry: &Entry, version: &Stamp) -> bool {
+    fn makes_repeat(&self, change: &Change, entry: &Entry, version: &Version) -> bool {
         let rules = self.resolved.rules;
         match self.resolved.is_strong {
             true => chosen(change, entry, rules)
                 .is_some_and(|it| supersedes(it, entry.hlc, version, rules)),
-            false => change.state.stamp() == Some(version),
+            false => {
+                change.state.stamp() == Some(&version.0) && change.state.expires_at() >= version.1
+            }
         }
     }
 
@@ -46,9 +48,18 @@ impl ChangeReader<'_> {
     pub(super) fn remove_repeats(&mut self) -> Result<(), ChangesError> {
         let mut shards: BTreeMap<ShardId, RowVersions> = BTreeMap::new();
         for (place, stamp) in std::mem::take(&mut self.possible_repeats) {
-            let row = self.changes[place].row.clone();
+            let change = &self.changes[place];
+            // A later expiry is new to the reader only while the row has the version.
+            let expiry = match change.current {
+                true => change.expires_at,
+                false => Hlc::ZERO,
+            };
+            let row = change.row.clone();
             let versions = shards.entry(row.shard()).or_default();
-            versions.entry(row).or_default().push((stamp, place));
+            versions
+                .entry(row)
+                .or_default()
+                .push(((stamp, expiry), place));
         }
         if shards.is_empty() {
             return Ok(());
@@ -59,7 +70,7 @@ impl ChangeReader<'_> {
                 continue;
             };
             let reported = log.time_in(&self.from.times);
-            let oldest = versions.values().flatten().map(|it| it.0.hlc).min();
+            let oldest = versions.values().flatten().map(|((it, _), _)| it.hlc).min();
             let Some(oldest) = oldest.filter(|it| *it <= reported.min(log.end.1)) else {
                 continue;
             };

@@ -151,7 +151,8 @@ impl ChangeReader<'_> {
         })?;
         let (retired, retention) = (self.resolved.retired, self.resolved.tombstone_retention);
         let forgotten = collected_before(hlc, retired, retention, || self.record(&change.row))?;
-        let forgotten = if rules.broken(Mutant::ReplayKeepsTombstone) {
+        // A touch never starts a row again, however long after a delete it was made in an isolated region.
+        let forgotten = if entry.is_touch() || rules.broken(Mutant::ReplayKeepsTombstone) {
             Hlc::ZERO
         } else {
             forgotten

@@ -47,6 +47,8 @@ pub enum Action {
     Replace(Seen, Option<Bytes>),
     /// A step of a transaction, from stored format 4 on.
     Intent(IntentStep),
+    /// Extends the expiry of a register, from stored format 6 on.
+    Touch,
 }
 
 /// What a compare-and-set expects to find.
@@ -115,7 +117,7 @@ pub enum Outcome {
     Done {
         /// The row's version right after the operation.
         etag: Bytes,
-        /// A counter's value right after the operation, else 0.
+        /// A counter's value right after the operation, the expiry after a touch, or else 0.
         total: i64,
     },
     /// The condition did not hold. The operation counts as a linearizable read.
@@ -180,6 +182,7 @@ impl Encode for Action {
             }
             Action::AddElement => out.u8(5),
             Action::RemoveElement => out.u8(6),
+            Action::Touch => out.u8(15),
             Action::AddItem(item) => {
                 out.u8(9);
                 out.bytes(item);
@@ -222,6 +225,7 @@ impl Action {
             7 => Action::Replace(input.get()?, input.option()?),
             10 => Action::Alter(input.get()?),
             12 => Action::Intent(input.get()?),
+            15 => Action::Touch,
             _ => return Err(malformed("action")),
         })
     }

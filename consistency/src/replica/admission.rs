@@ -32,6 +32,19 @@ pub(crate) fn check(topology: &Topology, request: &Request) -> Result<(), Refusa
         );
     };
     let holds = command.row().and_then(|row| keyspace.holds(row));
+    let is_touch = matches!(command, Command::Touch(_));
+    if is_touch && holds != Some(ValueType::Register) {
+        return refuse(
+            Reason::WrongType,
+            "only registers and register fields of maps support `touch`; renew a counter or an element by writing it again",
+        );
+    }
+    if is_touch && ttl_of(topology, request).is_none() {
+        return refuse(
+            Reason::Invalid,
+            "a touch needs a time to live, because the keyspace has none; set one in the request",
+        );
+    }
     if request.ttl.is_some() && holds != Some(ValueType::Register) {
         return refuse(
             Reason::WrongType,
@@ -156,7 +169,7 @@ fn check_bounds(request: &Request) -> Result<(), Refusal> {
     let bounds = u128::from(TTL_MS_MIN)..=u128::from(TTL_MS_MAX);
     match command {
         _ if request.keeps_ttl && !is_put => invalid(KEEPS_TTL_WITHOUT_VALUE.into()),
-        _ if lives.is_some() && value.is_none() => {
+        _ if lives.is_some() && value.is_none() && !matches!(command, Command::Touch(_)) => {
             invalid("a time to live applies only to requests that write a value".into())
         }
         _ if lives.is_some_and(|ms| !bounds.contains(&ms)) => invalid(format!(

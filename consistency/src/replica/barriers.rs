@@ -93,7 +93,10 @@ impl Barriers {
 /// Whether a request depends on the unique indexes of its keyspace.
 fn is_planned(request: &Request) -> bool {
     let row = match &request.command {
-        Command::Put(row, _) | Command::Delete(row) | Command::CompareAndSet(row, ..) => row,
+        Command::Put(row, _)
+        | Command::Delete(row)
+        | Command::CompareAndSet(row, ..)
+        | Command::Touch(row) => row,
         Command::Intent(row, IntentStep::Prepare(it)) if it.write.is_some() => row,
         _ => return false,
     };

@@ -28,6 +28,7 @@
 //! | `shared_entry.rs` | The puts of a batch write that share one log entry |
 //! | `siblings.rs` | Writes to multi-value registers |
 //! | `expiring.rs` | Writes to counters and elements that have a time to live |
+//! | `touch.rs` | Extending the expiry of a register |
 //! | `escrow.rs` | Quotas: spending the local share and requesting more |
 //! | `spreading.rs` | Quotas: spreading shares across regions in the background |
 //! | `merge.rs` | Restoring rows from a backup |
@@ -43,6 +44,7 @@ pub(super) mod retries;
 pub(super) mod shared_entry;
 pub(super) mod siblings;
 mod spreading;
+mod touch;
 
 use crate::clock::Hlc;
 

@@ -85,6 +85,7 @@ capabilities! {
         SessionsInOutage = "transactions and strong requests of a session that an outage affects",
         ExactDigests = "transaction digests that distinguish values of three bytes",
         StoredClockJump = "storing the time at which a jump of the clocks is adopted",
+        Touch = "`touch`",
     }
 }
 

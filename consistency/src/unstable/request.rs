@@ -30,6 +30,8 @@ pub enum Command {
     Put(Row, Bytes),
     /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
     Delete(Row),
+    /// Extends the expiry of a register to the request's time to live. From stored format 6 on. See [`Answer::touched`].
+    Touch(Row),
     /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
     Replace(Row, Seen, Option<Bytes>),
     /// Writes or deletes a register if the expectation holds. Level strong only.
@@ -79,6 +81,7 @@ impl Command {
             Command::Get(row)
             | Command::Put(row, _)
             | Command::Delete(row)
+            | Command::Touch(row)
             | Command::Replace(row, ..)
             | Command::CompareAndSet(row, ..)
             | Command::Alter(row, _)
@@ -100,7 +103,7 @@ impl Command {
     pub fn fits(&self, holds: Option<ValueType>) -> bool {
         let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
         match self {
-            Command::Intent(_, IntentStep::Read | IntentStep::Prepare(_)) => {
+            Command::Intent(_, IntentStep::Read | IntentStep::Prepare(_)) | Command::Touch(_) => {
                 one_of(&[ValueType::Register])
             }
             // Recovery must get an answer even if another keyspace has taken the number of a purged one.
@@ -144,6 +147,7 @@ impl Command {
             Command::Get(_) => "get",
             Command::Put(..) => "put",
             Command::Delete(_) => "delete",
+            Command::Touch(_) => "touch",
             Command::Replace(..) => "replace",
             Command::CompareAndSet(..) => "compare_and_set",
             Command::Alter(..) => "alter",
@@ -293,7 +297,7 @@ pub enum Answer {
         /// The row's version right after the write. Empty if the write changed several rows.
         etag: Bytes,
         /// The value of a counter or quota on this replica right after the write. It is 0 for other types, and if the
-        /// write changed several rows.
+        /// write changed several rows. For a touch, see [`Answer::touched`].
         total: i64,
     },
     /// The result of a step of a transaction.
@@ -307,6 +311,19 @@ pub enum Answer {
     },
     /// The result of an index query.
     IndexPage(IndexPage),
+}
+
+impl Answer {
+    /// Interprets the answer to a [`Command::Touch`]. Returns when the value expires, which is [`Hlc::ZERO`] for never, or `None` if the
+    /// row was absent.
+    ///
+    /// A touch has the answer of a write, so that it waits for the disk and is remembered for retries like any other write.
+    pub fn touched(&self) -> Option<Hlc> {
+        match self {
+            Answer::Written { etag, total } if !etag.is_empty() => Some(Hlc(total.cast_unsigned())),
+            _ => None,
+        }
+    }
 }
 
 /// A reply.

@@ -15,7 +15,7 @@ use crate::register::batches::Batch;
 use crate::register::bundle::{Alteration, Bundle};
 use crate::register::operation::{Action, Expect, Operation, Outcome};
 use crate::topology::ValueType;
-use crate::value::{Actor, Counter, Distinct, Element, Seen, Siblings, State};
+use crate::value::{Actor, Counter, Distinct, Element, Seen, Siblings, State, Touch};
 use crate::version::{Stamp, Tag};
 
 /// The number of proposers whose batches a value records. The proposer with the oldest last write is evicted first.
@@ -104,6 +104,9 @@ impl StrongValue {
     }
 
     pub(super) fn perform(&mut self, operation: &Operation, index: u16, place: Place) -> Outcome {
+        if operation.action == Action::Touch {
+            return self.touch(operation, place);
+        }
         let holds = match &operation.action {
             Action::CompareAndSet(expect, _) => self.meets(expect, place.hlc),
             Action::Alter(alteration) => self.meets_all(alteration, place.hlc),
@@ -134,6 +137,18 @@ impl StrongValue {
             etag: self.etag(),
             total: total.unwrap_or(0),
         }
+    }
+
+    /// A touch creates no version, so it does not raise the strong version.
+    fn touch(&mut self, operation: &Operation, place: Place) -> Outcome {
+        let touch = Touch::of(self.state.as_ref(), place.hlc, operation.ttl);
+        let total = touch.total();
+        if let Some(change) = touch.change {
+            self.deps.join_causes(&operation.deps);
+            self.merge(change);
+        }
+        let etag = touch.etag;
+        Outcome::Done { etag, total }
     }
 
     pub(super) fn merge(&mut self, change: State) {
@@ -231,7 +246,7 @@ impl StrongValue {
             Some(write.keeping_expiry(replaced, place.hlc))
         };
         match &operation.action {
-            Action::Read | Action::Intent(_) => None,
+            Action::Read | Action::Intent(_) | Action::Touch => None,
             Action::Put(value) => register(Some(value.clone())),
             Action::CompareAndSet(_, update) => register(update.clone()),
             Action::Alter(alteration) => {
@@ -279,6 +294,7 @@ impl StrongValue {
             Action::Replace(seen, value) => (seen.clone(), value.clone()),
             Action::Read
             | Action::Intent(_)
+            | Action::Touch
             | Action::Alter(_)
             | Action::Increment(_)
             | Action::AddElement

@@ -150,6 +150,7 @@ impl Replica {
         }?;
         self.check_expiry_format(&request.command)?;
         self.check_keep_ttl_format(request)?;
+        self.check_touch_format(&request.command)?;
         if matches!(request.command, Command::Intent(..)) && !self.allows(Capability::Transactions)
         {
             return Err(Refusal::not_applied(

@@ -110,6 +110,7 @@ fn is_change(command: &Command) -> bool {
         | Command::CompareAndSet(..)
         | Command::Alter(..)
         | Command::Replace(..)
+        | Command::Touch(_)
         | Command::Atomic(..) => false,
     }
 }

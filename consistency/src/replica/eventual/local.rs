@@ -274,6 +274,8 @@ impl Replica {
         {
             return Ok(());
         }
+        let touch = self.touch_after_read(step, request)?;
+        let request = touch.as_ref().unwrap_or(request);
         let origin = self.open_origin(step);
         self.advance_clock(request.context.newest())?;
         let mut hlc = self.clock.tick(step.now);
@@ -282,6 +284,7 @@ impl Replica {
         let (changes, answer) = match &request.command {
             _ if request.shares_entry() => self.shared_changes(step, request, dot, &mut hlc)?,
             Command::Atomic(_, parts) => self.all_changes(step, request, parts, dot, hlc)?,
+            Command::Touch(_) => self.touch_changes(step, request, row, hlc)?,
             _ => {
                 let (change, answer) = self.row_change(step, request, row, dot, hlc)?;
                 (vec![change], answer)
@@ -380,6 +383,7 @@ impl Replica {
                     let listed = request.request_id.map(|_| further);
                     Entry::extension_for_sessions(listed.unwrap_or_default())
                 }
+                _ if matches!(request.command, Command::Touch(_)) => Entry::extension_for_touch(),
                 _ => Bytes::new(),
             },
         }
@@ -458,6 +462,7 @@ impl Replica {
             | Command::CompareAndSet(..)
             | Command::Alter(..)
             | Command::Replace(..)
+            | Command::Touch(_)
             | Command::Atomic(..) => {
                 return Err(Refusal::not_applied(
                     Reason::LevelNotSupported,

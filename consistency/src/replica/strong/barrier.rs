@@ -52,7 +52,7 @@ impl Settling {
 
 fn void(operation: &mut Operation) {
     match &mut operation.action {
-        Action::Put(_) | Action::Delete | Action::CompareAndSet(..) => {
+        Action::Put(_) | Action::Delete | Action::CompareAndSet(..) | Action::Touch => {
             operation.action = Action::CompareAndSet(Expect::never(), None);
             // The caller may send the write again with the same ID, and must not get this failure then.
             operation.request = None;

@@ -800,6 +800,7 @@ pub(super) fn operation_of(
             Action::RemoveElement
         }
         Command::Delete(_) => Action::Delete,
+        Command::Touch(_) => Action::Touch,
         Command::Replace(_, seen, value) => Action::Replace(seen.clone(), value.clone()),
         Command::CompareAndSet(_, expect, update) => {
             Action::CompareAndSet(expect.clone(), update.clone())

@@ -14,7 +14,7 @@
 //! cluster ttl=10s                          the time to live of `counters`, `sets` and `maps`
 //! cluster history=60m history_bytes=400    the age limit and size limit of the change history
 //! cluster format=4, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
-//! NODE get|delete KEY                      sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
+//! NODE get|delete|touch KEY                sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                          incr KEY N, add|remove|contains KEY ELEMENT
 //!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
 //!                                          KEYSPACE.SHARD puts the row into that shard, after `found .. shards=N`
@@ -116,12 +116,14 @@ struct Open {
     etag: Option<String>,
     /// The name under which a page's end is saved. It is empty if the command has no `cursor` option.
     cursor: String,
+    is_touch: bool,
 }
 
 impl Open {
     fn new(words: &Words<'_>, asked_at: Duration, level: Level, deadline: Duration) -> Open {
         let mut labels = words.from(1).iter().filter_map(|it| it.strip_prefix('&'));
         Open {
+            is_touch: words.from(1).first() == Some(&"touch"),
             asked_at,
             level,
             deadline,
@@ -564,6 +566,7 @@ impl Play {
             "contains" => Command::Get(element()?),
             "put" => Command::Put(key()?, words::bytes(word(2))),
             "delete" => Command::Delete(key()?),
+            "touch" => Command::Touch(key()?),
             "incr" => Command::Increment(key()?, word(2).parse().expect("a number")),
             "add" if word(1).starts_with("visitors/") => {
                 Command::AddItem(key()?, words::bytes(word(2)))
@@ -704,7 +707,11 @@ impl Play {
             .results
             .remove(&id)
             .unwrap_or_default();
-        let mut line = render::outcome(result, &details, *at - open.asked_at, open.level);
+        let took = *at - open.asked_at;
+        let mut line = match result {
+            Ok(reply) if open.is_touch => render::touch(reply, took, open.level),
+            _ => render::outcome(result, &details, took, open.level),
+        };
         if let Some(end) = line.rfind(" | ").filter(|_| !self.shows_receipts) {
             line.truncate(end);
         }

@@ -48,6 +48,16 @@ pub(crate) fn outcome(
     }
 }
 
+/// Formats the reply to a touch, with the request's latency.
+pub(super) fn touch(reply: &Reply, took: Duration, asked: Level) -> String {
+    let found = match reply.answer.touched() {
+        None => "nothing",
+        Some(Hlc::ZERO) => "found",
+        Some(_) => "found ends",
+    };
+    format!("{found} | {}", receipt(reply, took, asked))
+}
+
 /// Formats the values that a transaction read, or its failed items. Each is preceded by a space.
 pub(super) fn transaction(items: &[Item], result: &Result<Committed, Failed>) -> String {
     let item = |at: usize, current: Option<&Observed>| {
