@@ -294,6 +294,10 @@ impl Service {
             self.require_capability(Capability::KeepTtl, request.deadline)
                 .await?;
         }
+        if matches!(request.command, Command::Touch(_)) {
+            self.require_capability(Capability::Touch, request.deadline)
+                .await?;
+        }
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

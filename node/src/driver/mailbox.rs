@@ -129,6 +129,7 @@ fn weight_of(command: &Command) -> usize {
         Command::Get(_)
         | Command::GetState(_)
         | Command::Delete(_)
+        | Command::Touch(_)
         | Command::Increment(..)
         | Command::AddElement(_)
         | Command::RemoveElement(_) => 0,

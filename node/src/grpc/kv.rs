@@ -77,6 +77,13 @@ impl Kv for KvService {
         unary!(self, request, Delete)
     }
 
+    async fn touch(
+        &self,
+        request: Request<v1::TouchRequest>,
+    ) -> Result<Response<v1::TouchReply>, Status> {
+        unary!(self, request, Touch)
+    }
+
     async fn clear(
         &self,
         request: Request<v1::ClearRequest>,

@@ -158,7 +158,7 @@ fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
 /// The released calls must keep accepting repeated members and `null`. In the other calls, either could silently drop a condition.
 fn strictness(call: &str) -> Strictness {
     match call {
-        "batch_write" | "transact" | "query_index" | "indexes" => Strictness::Strict,
+        "batch_write" | "transact" | "query_index" | "indexes" | "touch" => Strictness::Strict,
         _ => Strictness::Lenient,
     }
 }

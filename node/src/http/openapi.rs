@@ -244,6 +244,7 @@ mod tests {
             "query_index",
             "request_id",
             "scan",
+            "touch",
             "transact",
             "update",
         ];

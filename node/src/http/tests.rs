@@ -102,6 +102,7 @@ async fn unary(kv: &mut KvClient<Channel>, body: RequestBody) -> Result<Reply, t
         RequestBody::Get(it) => Reply::Get(kv.get(it).await?.into_inner()),
         RequestBody::Put(it) => Reply::Put(kv.put(it).await?.into_inner()),
         RequestBody::Delete(it) => Reply::Delete(kv.delete(it).await?.into_inner()),
+        RequestBody::Touch(it) => Reply::Touch(kv.touch(it).await?.into_inner()),
         RequestBody::Clear(it) => Reply::Clear(kv.clear(it).await?.into_inner()),
         RequestBody::CompareAndSet(it) => {
             Reply::CompareAndSet(kv.compare_and_set(it).await?.into_inner())

@@ -19,6 +19,7 @@
 //! 10. `kv/batch_write.rs`: many independent writes in one request.
 //! 11. `kv/parts.rs`: routing keys with certain prefixes to separate keyspaces, called *parts*.
 //! 12. `kv/projection.rs`: the fields that a request may read and write.
+//! 13. `kv/touch.rs`: extending the expiry of a register.
 
 mod batch_write;
 pub(super) mod bundle;
@@ -31,6 +32,7 @@ pub(crate) mod parts;
 mod preferences;
 pub(super) mod projection;
 mod scan;
+mod touch;
 
 use std::time::{Duration, Instant};
 
@@ -144,6 +146,26 @@ impl Service {
         Ok(options)
     }
 
+    /// Builds the core's request for a write.
+    fn write_request(
+        &self,
+        target: Target,
+        command: Command,
+        lifetime: Lifetime,
+        options: Option<v1::RequestOptions>,
+        default_level: Level,
+        within: TransportTimeout,
+    ) -> Result<unstable::Request, Failure> {
+        debug_assert_eq!(
+            command.row().map(|row| row.shard().keyspace),
+            Some(target.id)
+        );
+        self.kv.hot.note(&command);
+        self.check_default_unchanged(target, &command, options.as_ref())?;
+        let options = self.write_options(options, default_level, within)?;
+        Ok(lifetime.apply_to(options.request(command)))
+    }
+
     /// An `async fn` would keep the arguments in the future, which is copied for every request.
     fn write(
         &self,
@@ -154,16 +176,7 @@ impl Service {
         default_level: Level,
         within: TransportTimeout,
     ) -> impl Future<Output = Result<Written, Failure>> {
-        debug_assert_eq!(
-            command.row().map(|row| row.shard().keyspace),
-            Some(target.id)
-        );
-        self.kv.hot.note(&command);
-        let checked = self.check_default_unchanged(target, &command, options.as_ref());
-        let request = checked.and_then(|()| {
-            let options = self.write_options(options, default_level, within)?;
-            Ok(lifetime.apply_to(options.request(command)))
-        });
+        let request = self.write_request(target, command, lifetime, options, default_level, within);
         async move {
             let request = request?;
             let reply = self.execute(request).await?;

@@ -80,6 +80,7 @@ fn command_to(command: Command) -> Option<WireCommand> {
             value,
         }),
         Command::Delete(row) => WireCommand::Delete(row.as_bytes().clone()),
+        Command::Touch(row) => WireCommand::Touch(row.as_bytes().clone()),
         Command::CompareAndSet(row, expect, new_value) => {
             WireCommand::CompareAndSet(v1::ForwardedCompareAndSet {
                 row: row.as_bytes().clone(),
@@ -153,6 +154,7 @@ fn command_from(command: WireCommand) -> Read<Command> {
         WireCommand::GetState(key) => Command::GetState(row(key)?),
         WireCommand::Put(put) => Command::Put(row(put.row)?, detach(&put.value)),
         WireCommand::Delete(key) => Command::Delete(row(key)?),
+        WireCommand::Touch(key) => Command::Touch(row(key)?),
         WireCommand::CompareAndSet(body) => {
             let expect = match need(body.expect, "condition")? {
                 WireExpect::Absent(true) => Expect::Absent,

@@ -199,6 +199,7 @@ fn commands() -> Vec<Command> {
         Command::Get(a_row()),
         Command::Put(a_row(), bytes.clone()),
         Command::Delete(a_row()),
+        Command::Touch(a_row()),
         Command::CompareAndSet(a_row(), Expect::Absent, None),
         Command::CompareAndSet(a_row(), Expect::Etag(bytes.clone()), Some(Bytes::new())),
         Command::CompareAndSet(a_row(), Expect::Value(bytes.clone()), Some(bytes.clone())),

@@ -1,4 +1,4 @@
-//! Tests of `keep_ttl` in keyspaces whose writes the node transforms. `http/tests/conformance.txt` covers plain keyspaces.
+//! Tests of `keep_ttl` and `touch` in keyspaces whose writes the node transforms. `http/tests/conformance.txt` covers plain keyspaces.
 
 use serde_json::{Value, json};
 
@@ -53,4 +53,19 @@ async fn unique_and_encrypted_writes_keep_the_expiry() {
         let delete = json!({"expect_value": value("c"), "keep_ttl": true});
         assert_eq!(send("compare_and_set", delete).await, Err("INVALID"));
     }
+}
+
+#[tokio::test]
+async fn touch_is_rejected_for_unique_and_encrypted_rows() {
+    let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
+    node.allow_indexes().await;
+    let touch = async |keyspace: &str| {
+        let request = json!({"keyspace": keyspace, "key": "ada", "ttl_ms": 600_000, "options": {"level": "strong"}});
+        call(&node, "touch", &request).await
+    };
+    assert_eq!(touch("patients").await, Err("INVALID"));
+    assert_eq!(touch("users").await.unwrap()["found"], false);
+    let spec = json!({"match": [{"source": "/email", "type": "string"}], "unique": true});
+    node.create_index("users", "email", spec).await;
+    assert_eq!(touch("users").await, Err("INVALID"));
 }

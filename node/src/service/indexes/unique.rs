@@ -92,7 +92,10 @@ impl AppliedCatalog {
 /// The row of a write that a unique index could cover. The core rejects weaker writes in a keyspace that has a unique index.
 pub(in crate::service) fn checked_row(request: &Request) -> Option<&Row> {
     match &request.command {
-        Command::Put(row, _) | Command::Delete(row) | Command::CompareAndSet(row, ..) => {
+        Command::Put(row, _)
+        | Command::Delete(row)
+        | Command::CompareAndSet(row, ..)
+        | Command::Touch(row) => {
             (request.level == Level::Strong && !row.is_internal()).then_some(row)
         }
         _ => None,

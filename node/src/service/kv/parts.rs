@@ -109,6 +109,7 @@ pub(in crate::service) fn route(
         RequestBody::Get(it) => (&mut it.keyspace, &it.key),
         RequestBody::Put(it) => (&mut it.keyspace, &it.key),
         RequestBody::Delete(it) => (&mut it.keyspace, &it.key),
+        RequestBody::Touch(it) => (&mut it.keyspace, &it.key),
         RequestBody::Clear(it) => (&mut it.keyspace, &it.key),
         RequestBody::CompareAndSet(it) => (&mut it.keyspace, &it.key),
         RequestBody::Update(it) => (&mut it.keyspace, &it.key),

@@ -258,6 +258,18 @@ impl<'a> Projection<'a> {
         Ok(())
     }
 
+    fn check_touch(&self, key: &[u8], field: Option<&v1::Field>) -> Result<(), Failure> {
+        if self.is_map {
+            return self.check_field(Verb::Put, key, field);
+        }
+        if self.granted(Verb::Put, key).is_limited() {
+            let consequence = "so it cannot touch a register, which would keep all fields; ask an \
+                               administrator for a grant without `fields`";
+            return Err(self.denied(Verb::Put, consequence));
+        }
+        Ok(())
+    }
+
     /// Rejects a condition on a value that is partly hidden, with which the caller could test guesses.
     fn check_value_condition(&self, key: &[u8]) -> Result<(), Failure> {
         if self.granted(Verb::Get, key).is_limited() {
@@ -424,6 +436,7 @@ impl Projection<'_> {
             RequestBody::Members(it) => self.check_field(Verb::Scan, &it.key, it.field.as_ref()),
             RequestBody::Put(it) => self.check_put(&it.key, it.field.as_ref(), &it.value),
             RequestBody::Delete(it) => self.check_delete(&it.key, it.field.as_ref()),
+            RequestBody::Touch(it) => self.check_touch(&it.key, it.field.as_ref()),
             RequestBody::Update(it) => self.check_field(Verb::Update, &it.key, it.field.as_ref()),
             RequestBody::Clear(it) if !self.is_map => self.check_delete(&it.key, None),
             RequestBody::Clear(it) => {
@@ -542,6 +555,7 @@ impl Projection<'_> {
             // Each result is already limited (`batch_write/permissions.rs`).
             (RequestBody::BatchWrite(_), Reply::BatchWrite(_)) => {}
             (RequestBody::Put(_), Reply::Put(_))
+            | (RequestBody::Touch(_), Reply::Touch(_))
             | (RequestBody::Clear(_), Reply::Clear(_))
             | (RequestBody::CompareAndSet(_), Reply::CompareAndSet(_))
             | (RequestBody::Atomic(_), Reply::Atomic(_))

@@ -41,6 +41,7 @@ commands! {
     Get = "get",
     Put = "put",
     Delete = "delete",
+    Touch = "touch",
     Clear = "clear",
     CompareAndSet = "compare_and_set",
     Update = "update",
@@ -75,7 +76,7 @@ impl Command {
     pub(super) fn implicit_level(self) -> ImplicitLevel {
         use Command::*;
         match self {
-            Get | Put | Delete | Clear | Update | Atomic | BatchGet | BatchWrite => {
+            Get | Put | Delete | Touch | Clear | Update | Atomic | BatchGet | BatchWrite => {
                 ImplicitLevel::Default
             }
             Scan | Members | QueryIndex | Overlap => ImplicitLevel::DefaultUpToSession,
@@ -92,8 +93,8 @@ impl Command {
             Get | Scan | Members | QueryIndex | Changes => Some(READ_CHARGE_BYTES_MAX),
             // A batch can hold the values of all its keys before it finds that they exceed the limit of a reply.
             BatchGet => Some(usize::MAX),
-            Put | Delete | Clear | CompareAndSet | Update | Atomic | Transact | BatchWrite
-            | Indexes | Pull | Ack | Consumers | Overlap => None,
+            Put | Delete | Touch | Clear | CompareAndSet | Update | Atomic | Transact
+            | BatchWrite | Indexes | Pull | Ack | Consumers | Overlap => None,
         }
     }
 
@@ -114,9 +115,8 @@ impl Command {
         match self {
             Get | Put | Delete | Clear | CompareAndSet | Update | Atomic | Scan | BatchGet
             | Members | Changes => true,
-            Transact | BatchWrite | QueryIndex | Indexes | Pull | Ack | Consumers | Overlap => {
-                false
-            }
+            Touch | Transact | BatchWrite | QueryIndex | Indexes | Pull | Ack | Consumers
+            | Overlap => false,
         }
     }
 }

@@ -90,6 +90,7 @@ impl Service {
             RequestBody::BatchGet(batch) => self.default_of_batch(id, batch),
             RequestBody::Put(_)
             | RequestBody::Delete(_)
+            | RequestBody::Touch(_)
             | RequestBody::Clear(_)
             | RequestBody::Atomic(_)
                 if let Ok(target) = self.target(keyspace_of(body)) =>
@@ -129,6 +130,7 @@ pub(super) fn keyspace_of(body: &RequestBody) -> &str {
         RequestBody::Get(r) => &r.keyspace,
         RequestBody::Put(r) => &r.keyspace,
         RequestBody::Delete(r) => &r.keyspace,
+        RequestBody::Touch(r) => &r.keyspace,
         RequestBody::Clear(r) => &r.keyspace,
         RequestBody::CompareAndSet(r) => &r.keyspace,
         RequestBody::Update(r) => &r.keyspace,

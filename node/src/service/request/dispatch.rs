@@ -120,7 +120,7 @@ impl Service {
         Ok(reply)
     }
 
-    /// Calls the handler. Only the handlers of single rows are not boxed.
+    /// Calls the handler. Only the most common handlers of single rows are not boxed.
     async fn dispatch(
         self: &Arc<Service>,
         call: &Call<'_>,
@@ -139,6 +139,7 @@ impl Service {
                 let id = call.request.keyspace;
                 Reply::CompareAndSet(self.compare_and_set_or_read(id, it, within).boxed().await?)
             }
+            RequestBody::Touch(it) => Reply::Touch(self.touch(it, within).boxed().await?),
             RequestBody::Clear(it) => Reply::Clear(self.clear(it, within).boxed().await?),
             RequestBody::Transact(it) => {
                 Reply::Transact(self.transact(names, it, projection, within).boxed().await?)

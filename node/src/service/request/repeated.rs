@@ -22,6 +22,7 @@ pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {
         Body::Get(request) => &mut request.options,
         Body::Put(request) => &mut request.options,
         Body::Delete(request) => &mut request.options,
+        Body::Touch(request) => &mut request.options,
         Body::Clear(request) => &mut request.options,
         Body::CompareAndSet(request) => &mut request.options,
         Body::Update(request) => &mut request.options,

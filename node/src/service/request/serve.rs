@@ -326,6 +326,7 @@ pub(crate) fn header_of(reply: &mut Reply) -> Option<&mut v1::ReplyHeader> {
         Reply::Get(it) => it.header.as_mut(),
         Reply::Put(it) => it.header.as_mut(),
         Reply::Delete(it) => it.header.as_mut(),
+        Reply::Touch(it) => it.header.as_mut(),
         Reply::Clear(it) => it.header.as_mut(),
         Reply::CompareAndSet(it) => it.header.as_mut(),
         Reply::Update(it) => it.header.as_mut(),

@@ -63,6 +63,7 @@ fn values(body: &mut RequestBody) -> Option<(&Bytes, Vec<(&Bytes, &mut Bytes)>)>
         }
         RequestBody::Get(_)
         | RequestBody::Delete(_)
+        | RequestBody::Touch(_)
         | RequestBody::Clear(_)
         | RequestBody::Transact(_)
         | RequestBody::Update(_)

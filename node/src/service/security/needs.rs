@@ -138,6 +138,7 @@ fn each_verb<E>(
     match body {
         RequestBody::Get(it) => needs(Verb::Get, &it.key),
         RequestBody::Put(it) => needs(Verb::Put, &it.key),
+        RequestBody::Touch(it) => needs(Verb::Put, &it.key),
         RequestBody::Delete(it) => needs(Verb::Delete, &it.key),
         // A clear also needs `scan`, because its reply reveals the number of rows, and its page token contains a row's key.
         RequestBody::Clear(it) => {

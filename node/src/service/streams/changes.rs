@@ -399,9 +399,11 @@ impl Service {
             wanted.start = Start::Cursor(page.cursor);
             let (next, tip) = self.next_page(feed, wanted).await?;
             page = next;
-            // Etags sort in the order of their versions.
+            // Etags sort in the order of their versions, and a touch changes only the expiry.
             let newer = page.changes.drain(..).filter(|it| it.row == *row);
-            shown = newer.chain(shown).max_by(|a, b| a.etag.cmp(&b.etag));
+            shown = newer
+                .chain(shown)
+                .max_by(|a, b| (&a.etag, a.expires_at).cmp(&(&b.etag, b.expires_at)));
             if page.cursor.has_told(&read.context) {
                 break tip;
             }

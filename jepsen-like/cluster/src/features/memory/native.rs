@@ -143,6 +143,10 @@ async fn costliest(node: &mut Node, message: &str) -> Result<Examples> {
             "the longest key",
             json!({"keyspace": "written", "key": text(4096)}),
         ),
+        "TouchRequest" => it.legal(
+            "the longest key",
+            json!({"keyspace": "written", "key": text(4096), "ttl_ms": 600_000}),
+        ),
         "ClearRequest" => {
             let row = |it: usize| json!({"key": "cleared", "sort": it.to_string(), "put": text(ROW_BYTES)});
             write(node, "written", list(1000, row)).await?;

@@ -1,5 +1,5 @@
 //! Plans a strong put, delete or compare-and-set. If a unique index covers its row, it runs as a transaction, and gets the reply of a plain
-//! write.
+//! write. A touch of such a row is rejected.
 //!
 //! A plain write records its request ID in the row, and a transaction records it in a separate row. A retry therefore needs care if its
 //! first attempt may have had the other plan.
@@ -26,6 +26,8 @@ enum Plan {
     /// As a transaction, unless a *probe* of this row finds that a plain first attempt was applied. The probe is a write with the client's
     /// request ID and a condition that never holds. It also prevents the first attempt from being applied later.
     ProbeFirst(Row),
+    /// Not at all, because a touch would let the row outlive the owner rows of its unique values.
+    RejectTouch,
 }
 
 impl AppliedCatalog {
@@ -33,6 +35,12 @@ impl AppliedCatalog {
         let Some(row) = checked_row(request) else {
             return Plan::Plain;
         };
+        if matches!(request.command, Command::Touch(_)) {
+            return match self.covering(row).next() {
+                Some(_) => Plan::RejectTouch,
+                None => Plan::Plain,
+            };
+        }
         let retried = request.request_id.filter(|_| request.retry_of.is_some());
         let issued_ms = retried.map(|it| it.issued.ms());
         if self.covering(row).next().is_none() {
@@ -94,6 +102,11 @@ impl Service {
             let result = match applied.plan(&request) {
                 Plan::Plain => self.execute_as_planned(request.clone()).await,
                 Plan::Transaction => break,
+                Plan::RejectTouch => {
+                    let message = "a unique index covers the row, so it cannot be touched; nothing was written. Write the value \
+                                   again with a compare-and-set and a new time to live";
+                    return Err(Failure::invalid("keyspace", message));
+                }
                 Plan::ProbeFirst(row) => {
                     let probe = Request {
                         command: Command::CompareAndSet(row, Expect::never(), None),

@@ -315,6 +315,12 @@ fn check_request(link: &Link, names: &Names, request: &Request) -> Result<(), Fa
                     "keyspace `{name}` is linked to the hub; restore its rows at the hub"
                 )));
             }
+            // An upload carries no expiry, and the hub would take the touched value for a new write.
+            Command::Touch(_) => {
+                return Err(denied(format!(
+                    "keyspace `{name}` is linked to the hub, so its rows can be touched only there; nothing was written"
+                )));
+            }
             Command::Delete(_) if is_counter => {
                 return Err(denied(
                     "a linked counter can be deleted only at the hub; nothing was written"
