@@ -351,6 +351,12 @@ impl<R> Call<R> {
         }
     }
 
+    /// Sets the time to live of a call that takes it as an argument.
+    pub(crate) fn with_ttl(mut self, ttl: Option<Duration>) -> Call<R> {
+        self.ttl = ttl;
+        self
+    }
+
     /// Copies the time to live into the request.
     fn set_ttl(&mut self) -> Result<(), Error> {
         let Some(ttl) = self.ttl else {

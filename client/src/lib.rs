@@ -227,7 +227,7 @@ pub use range::{Count, Keys, RowKey};
 pub use reply::{
     Batch, Change, ChangeKind, ChangePage, Checked, Cleared, Committed, Contained, Cursor,
     Delivery, FailedItem, Found, Got, Handle, ItemRow, Lost, Members, Overlap, Page, Path, Receipt,
-    Row, Value, Written,
+    Row, Touched, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
 #[doc(hidden)]

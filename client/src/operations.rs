@@ -1,5 +1,7 @@
 //! The read and write operations that a client and a session have in common.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
@@ -13,7 +15,7 @@ use crate::error::Error;
 use crate::etag::Etag;
 use crate::index::query::IndexQuery;
 use crate::key::Key;
-use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Written};
+use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Touched, Written};
 use crate::session::Session;
 use crate::wire;
 
@@ -89,6 +91,28 @@ macro_rules! operations {
             ) -> Call<Written> {
                 let body = delete(keyspace, key);
                 Call::new(self, "delete", Effect::Write, body, wire::written)
+            }
+
+            /// Makes a register live for at least `ttl` from now, or for the keyspace's time to live
+            /// if `ttl` is `None`. The value and the etag do not change.
+            ///
+            /// A touch works at every level. It never restores a deleted row, never overrides a
+            /// concurrent put or delete, and never moves the expiry earlier. Touching an absent
+            /// row is not an error. The call requires the permission `put`.
+            pub fn touch(
+                &self,
+                keyspace: impl Into<String>,
+                key: impl Into<Key>,
+                ttl: impl Into<Option<Duration>>,
+            ) -> Call<Touched> {
+                let Key { partition, sort } = key.into();
+                let body = Body::Touch(v1::TouchRequest {
+                    keyspace: keyspace.into(),
+                    key: partition,
+                    sort,
+                    ..v1::TouchRequest::default()
+                });
+                Call::new(self, "touch", Effect::Write, body, wire::touched).with_ttl(ttl.into())
             }
 
             /// Deletes all rows of a partition key. Rows that are added concurrently survive.

@@ -322,6 +322,19 @@ pub struct Page {
     pub receipt: Receipt,
 }
 
+/// The reply to [`touch`](crate::Client::touch).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Touched {
+    /// False if the row is absent, deleted or expired. Nothing was written then.
+    pub found: bool,
+    /// The time at which the value now expires, according to the servers' clocks. `None` if the
+    /// value never expires or was not found.
+    pub expires_at: Option<SystemTime>,
+    /// How the request was served.
+    pub receipt: Receipt,
+}
+
 /// The reply to [`clear`](crate::Client::clear).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -20,6 +20,7 @@ pub(crate) fn check(hello: &Hello, body: &Body) -> Result<(), Error> {
         Body::Get(it) => check_key(&it.key),
         Body::Put(it) => check_key(&it.key),
         Body::Delete(it) => check_key(&it.key),
+        Body::Touch(it) => check_key(&it.key),
         Body::Clear(it) => check_key(&it.key),
         Body::CompareAndSet(it) => check_key(&it.key),
         Body::Update(it) => check_key(&it.key),

@@ -37,7 +37,7 @@ use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::reply::{
     Batch, Checked, Cleared, Contained, Found, Got, Members, Overlap, Page, Path, Receipt, Row,
-    Value, Written,
+    Touched, Value, Written,
 };
 use crate::request_ids::Unfinished;
 
@@ -123,6 +123,7 @@ pub(crate) fn set_options(body: &mut RequestBody, mut options: v1::RequestOption
         }
         RequestBody::Put(request) => &mut request.options,
         RequestBody::Delete(request) => &mut request.options,
+        RequestBody::Touch(request) => &mut request.options,
         RequestBody::Clear(request) => &mut request.options,
         RequestBody::CompareAndSet(request) => &mut request.options,
         RequestBody::Update(request) => &mut request.options,
@@ -157,6 +158,7 @@ pub(crate) fn keyspace(body: &RequestBody) -> &str {
         RequestBody::Get(request) => &request.keyspace,
         RequestBody::Put(request) => &request.keyspace,
         RequestBody::Delete(request) => &request.keyspace,
+        RequestBody::Touch(request) => &request.keyspace,
         RequestBody::Clear(request) => &request.keyspace,
         RequestBody::CompareAndSet(request) => &request.keyspace,
         RequestBody::Update(request) => &request.keyspace,
@@ -230,6 +232,7 @@ pub(crate) fn check_size(body: &RequestBody) -> Result<(), Error> {
         RequestBody::Overlap(_) | RequestBody::Clear(_) => "key",
         RequestBody::Get(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Delete(it) => named(&it.key, &it.sort, [NOTHING; 2]),
+        RequestBody::Touch(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Members(it) => named(&it.key, &it.sort, [NOTHING; 2]),
         RequestBody::Changes(it) => named(&it.key, &it.sort_prefix, [NOTHING; 2]),
         RequestBody::Scan(it) => named(&it.key, &it.sort_prefix, [NOTHING; 2]),
@@ -274,6 +277,7 @@ pub(crate) fn set_ttl(body: &mut RequestBody, ttl: Duration) -> bool {
     let place = match body {
         RequestBody::Put(request) => &mut request.ttl_ms,
         RequestBody::Atomic(request) => &mut request.ttl_ms,
+        RequestBody::Touch(request) => &mut request.ttl_ms,
         // A delete writes no value that could expire.
         RequestBody::CompareAndSet(request) if request.value.is_some() => &mut request.ttl_ms,
         _ => return false,
@@ -300,6 +304,7 @@ pub(crate) fn set_field(body: &mut RequestBody, field: Field) -> bool {
         RequestBody::Get(request) => &mut request.field,
         RequestBody::Put(request) => &mut request.field,
         RequestBody::Delete(request) => &mut request.field,
+        RequestBody::Touch(request) => &mut request.field,
         RequestBody::Clear(request) => &mut request.field,
         RequestBody::CompareAndSet(request) => &mut request.field,
         RequestBody::Update(request) => &mut request.field,
@@ -343,6 +348,7 @@ pub(crate) fn header(body: &ReplyBody) -> Option<&v1::ReplyHeader> {
         ReplyBody::Get(reply) => reply.header.as_ref(),
         ReplyBody::Put(reply) => reply.header.as_ref(),
         ReplyBody::Delete(reply) => reply.header.as_ref(),
+        ReplyBody::Touch(reply) => reply.header.as_ref(),
         ReplyBody::Clear(reply) => reply.header.as_ref(),
         ReplyBody::CompareAndSet(reply) => reply.header.as_ref(),
         ReplyBody::Update(reply) => reply.header.as_ref(),
@@ -473,6 +479,17 @@ pub(crate) fn checked(body: ReplyBody, about: CallSummary) -> Option<Checked> {
     Some(match is_known {
         true => Checked::Unchanged(got.receipt),
         false => Checked::Got(got),
+    })
+}
+
+pub(crate) fn touched(body: ReplyBody, about: CallSummary) -> Option<Touched> {
+    let ReplyBody::Touch(reply) = body else {
+        return None;
+    };
+    Some(Touched {
+        found: reply.found,
+        expires_at: expiry(reply.expires_at_ms),
+        receipt: receipt(reply.header, about)?,
     })
 }
 

@@ -246,6 +246,7 @@ impl FakeStore {
             Request::Update(r) => self.update(r),
             Request::Atomic(r) => self.atomic(r),
             Request::Transact(r) => self.transact(r),
+            Request::Touch(r) => self.touch(r),
             Request::Clear(r) => self.clear(r),
             Request::Scan(r) if has_position(r) => Err(refused(
                 12,
@@ -315,6 +316,28 @@ impl FakeStore {
             stored.expires_at_ms = kept.or(requested).unwrap_or(stored.expires_at_ms);
         }
         etag
+    }
+
+    fn touch(&mut self, r: &v1::TouchRequest) -> Result<Reply, Rejection> {
+        check(&r.keyspace, &["register"])?;
+        let requested = Some(r.ttl_ms).filter(|ms| *ms > 0);
+        let Some(ttl_ms) = requested.or(self.ttls_ms.get(&r.keyspace).copied()) else {
+            let message = "a touch needs a time to live, because the keyspace has none";
+            return Err(refused(3, "INVALID", message));
+        };
+        self.executed += 1;
+        let name = (r.keyspace.clone(), r.key.clone(), r.sort.clone(), None);
+        let expires_at_ms = self.rows.get_mut(&name).map(|stored| {
+            if stored.expires_at_ms > 0 {
+                stored.expires_at_ms = stored.expires_at_ms.max(now_ms().saturating_add(ttl_ms));
+            }
+            stored.expires_at_ms
+        });
+        Ok(Reply::Touch(v1::TouchReply {
+            header: None,
+            found: expires_at_ms.is_some(),
+            expires_at_ms: expires_at_ms.unwrap_or(0),
+        }))
     }
 
     fn get(&self, r: &v1::GetRequest) -> Result<Reply, Rejection> {
@@ -617,6 +640,7 @@ fn set_header(reply: &mut Reply, header: v1::ReplyHeader) {
         Reply::Get(reply) => &mut reply.header,
         Reply::Put(reply) => &mut reply.header,
         Reply::Delete(reply) => &mut reply.header,
+        Reply::Touch(reply) => &mut reply.header,
         Reply::Clear(reply) => &mut reply.header,
         Reply::CompareAndSet(reply) => &mut reply.header,
         Reply::Update(reply) => &mut reply.header,

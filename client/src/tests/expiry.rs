@@ -33,6 +33,25 @@ async fn write_in_every_way(client: &Client) -> [Result<(), Error>; 6] {
 }
 
 #[tokio::test]
+async fn touch_extends_a_stored_value_and_never_shortens_it() {
+    let (_cluster, client) = three().await;
+    assert!(!client.touch("profiles", "a", HOUR).await.unwrap().found);
+    client.put("profiles", "a", "1").ttl(MINUTE).await.unwrap();
+    let before = expires_at(&client, "a").await;
+    let touched = client.touch("profiles", "a", HOUR).await.unwrap();
+    assert!(touched.found && touched.expires_at > before);
+    let shorter = client.touch("profiles", "a", MINUTE).await.unwrap();
+    assert_eq!(shorter.expires_at, touched.expires_at);
+    assert_eq!(expires_at(&client, "a").await, touched.expires_at);
+
+    // Zero must not select the keyspace's time to live, and this keyspace has none.
+    for ttl in [Some(Duration::ZERO), None] {
+        let error = client.touch("profiles", "a", ttl).await.unwrap_err();
+        assert_eq!(error.applied(), Applied::No);
+    }
+}
+
+#[tokio::test]
 async fn keep_ttl_keeps_the_exact_expiry_of_a_value() {
     let (_cluster, client) = three().await;
     let put = client.put("profiles", "a", "1");

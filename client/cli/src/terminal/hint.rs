@@ -267,6 +267,7 @@ fn fitting(doing: &str) -> Option<&'static str> {
 /// The next step after a write with an unknown outcome.
 fn after_unknown(error: &Error, doing: &str) -> String {
     match error.unfinished() {
+        _ if error.call() == "touch" => "repeat the command, which is always safe".to_owned(),
         // Suggest `--request-id` only if `doing` is empty. An import always sets `doing`, and reports a request ID for each line instead.
         Some(before) if doing.is_empty() => format!(
             "repeat the command with --request-id {} so that the write takes effect only \

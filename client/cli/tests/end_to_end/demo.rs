@@ -704,6 +704,8 @@ const DESCRIBED: &[(&str, i32, &str)] = &[
     ("kv get", 1, "kv get profiles none"),
     ("kv cas", 0, "kv cas profiles c x --if-absent"),
     ("error", 1, "kv cas profiles c x --if-absent"),
+    ("kv touch", 0, "kv touch profiles c --ttl 1h --level strong"),
+    ("kv touch", 1, "kv touch profiles untouched --ttl 1h"),
     ("kv delete", 0, "kv delete profiles c"),
     ("kv incr", 0, "kv incr counters a 5"),
     ("kv add", 0, "kv add carts a e"),

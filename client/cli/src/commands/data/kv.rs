@@ -17,6 +17,7 @@
 //! 9. `clear.rs`: deleting a whole partition key, set or map.
 //! 10. `transact.rs`: transactions across keys.
 //! 11. `index_query.rs`: `hansa index query`.
+//! 12. `touch.rs`: extending the expiry of a register.
 
 pub(crate) mod args;
 mod atomic;
@@ -29,6 +30,7 @@ mod line;
 mod list;
 mod range;
 mod read;
+mod touch;
 mod transact;
 mod types;
 mod write;
@@ -205,6 +207,7 @@ impl KvContext<'_> {
                 context,
                 ..
             } => write::delete(self, key.or_sort(sort_too), kind, context).await,
+            KvCommand::Touch { key, ttl } => touch::run(self, key, ttl).await,
             KvCommand::Clear { key } => clear::run(self, key).await,
             KvCommand::Cas {
                 key,

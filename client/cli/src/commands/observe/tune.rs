@@ -51,9 +51,10 @@ use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::{self, Output};
 
 const READS: [&str; 5] = ["get", "batch_get", "scan", "members", "query_index"];
-const WRITES: [&str; 7] = [
+const WRITES: [&str; 8] = [
     "put",
     "delete",
+    "touch",
     "clear",
     "update",
     "compare_and_set",

@@ -204,6 +204,14 @@ pub(super) async fn perform(
         }
         ("transact", _) => transactions::transact(target, arguments).await?,
         ("transaction", _) => transactions::transaction(target, arguments).await?,
+        ("touch", _) => {
+            let (keyspace, key) = (arguments.text("keyspace"), key(arguments));
+            let ttl = arguments.milliseconds("ttl_ms");
+            let call = call!(target, touch(keyspace, key, ttl));
+            let touched = options(call, arguments).await?;
+            let expires = touched.expires_at.is_some();
+            json!({"found": touched.found, "expires": expires, "receipt": touched.receipt})
+        }
         ("clear", _) => {
             let (keyspace, key) = (arguments.text("keyspace"), arguments.bytes("key"));
             let call = call!(target, clear(keyspace, key));

@@ -188,6 +188,20 @@ Example:
         #[command(flatten)]
         again: RetryOption,
     },
+    /// Extend the expiration time of a register, without changing its value
+    #[command(after_help = "\
+A touch never restores a deleted row, never overrides a concurrent put or delete, and never moves the expiration time \
+earlier. Exits with code 1 if the register is absent or has expired.
+
+Example:
+  hansa kv touch profiles draft --ttl 30m")]
+    Touch {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Minimum time to live from now: a whole number followed by s, m, h or d [default: the keyspace's time to live]
+        #[arg(long, value_name = "TIME", value_parser = ttl)]
+        ttl: Option<Duration>,
+    },
     /// Delete a whole partition key, set or map, and print the number of deleted rows
     #[command(after_help = "\
 Without --sort and --field, the command deletes the rows of all sort keys. With --sort, it deletes one set or map. \

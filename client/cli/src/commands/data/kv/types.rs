@@ -14,6 +14,7 @@ impl KvCommand {
             KvCommand::Get { key, .. }
             | KvCommand::Put { key, .. }
             | KvCommand::Delete { key, .. }
+            | KvCommand::Touch { key, .. }
             | KvCommand::Clear { key }
             | KvCommand::Cas { key, .. }
             | KvCommand::Incr { key, .. }

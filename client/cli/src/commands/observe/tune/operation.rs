@@ -59,7 +59,7 @@ impl Operation {
     pub(super) fn of_labels(command: &str, level: &str) -> Option<Operation> {
         match command {
             "get" => Level::named(level).map(Operation::Read),
-            "put" | "delete" | "update" | "compare_and_set" | "atomic" => {
+            "put" | "delete" | "touch" | "update" | "compare_and_set" | "atomic" => {
                 Level::named(level).map(Operation::Write)
             }
             "transact" => Some(Operation::Transaction),
