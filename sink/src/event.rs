@@ -83,17 +83,24 @@ pub(crate) fn is_gone(change: &Change) -> bool {
 /// Returns the event ID: a hash of the row, the version and the time of the write. It is the same at every node.
 ///
 /// The time distinguishes writes to a merging type that were read as one version. An erased value keeps its version, so the hash
-/// also includes whether the row is absent.
+/// also includes whether the row is absent. A touch keeps the version too, so the hash includes the expiry of a register's value.
 pub(crate) fn id(change: &Change) -> Uuid {
-    hash([
-        &change.key.partition[..],
+    let is_register = matches!(change.value, Some(Value::Bytes(_)));
+    let expiry = change.expires_at.filter(|_| is_register);
+    let expiry = expiry.map(|it| milliseconds(it).to_be_bytes());
+    let field = field(change).unwrap_or_default();
+    let written = milliseconds(change.written_at).to_be_bytes();
+    let flags = [change.element.is_some(), is_gone(change)].map(u8::from);
+    let parts: [&[u8]; 7] = [
+        &change.key.partition,
         &change.key.sort,
-        &field(change).unwrap_or_default(),
+        &field,
         change.element.as_deref().unwrap_or_default(),
         &change.etag.0,
-        &milliseconds(change.written_at).to_be_bytes(),
-        &[change.element.is_some().into(), is_gone(change).into()],
-    ])
+        &written,
+        &flags,
+    ];
+    hash(parts.into_iter().chain(expiry.as_ref().map(|it| &it[..])))
 }
 
 /// Like [`id`], but distinguishes a restored row from the same version before the restore. The receiver may have replaced that version
