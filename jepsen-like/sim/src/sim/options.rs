@@ -63,6 +63,7 @@ enum Form {
     Get,
     Put,
     Delete,
+    Touch,
     Replace,
     CompareAndSet,
     CompareAndDelete,
@@ -100,6 +101,7 @@ impl Form {
             Command::Get(_) => Form::Get,
             Command::Put(..) => Form::Put,
             Command::Delete(_) => Form::Delete,
+            Command::Touch(_) => Form::Touch,
             Command::Replace(..) => Form::Replace,
             Command::CompareAndSet(_, _, Some(_)) => Form::CompareAndSet,
             Command::CompareAndSet(_, _, None) => Form::CompareAndDelete,
@@ -132,7 +134,10 @@ impl Form {
         let has_option = match option {
             RequestOption::Session | RequestOption::ShortDeadline => true,
             RequestOption::RequestId | RequestOption::Retry | RequestOption::AckRegions => !is_read,
-            RequestOption::Ttl => matches!(self, Form::Put | Form::CompareAndSet | Form::Atomic),
+            RequestOption::Ttl => matches!(
+                self,
+                Form::Put | Form::CompareAndSet | Form::Atomic | Form::Touch
+            ),
             RequestOption::KeepsTtl => matches!(self, Form::Put | Form::CompareAndSet),
             RequestOption::Staleness => is_read && level == Level::Eventual,
             RequestOption::IfAbsent | RequestOption::IfValue | RequestOption::IfVersion => {
@@ -172,9 +177,14 @@ pub(super) fn decorate(request: Request, chances: Chances, sdk: &mut Sdk, at_us:
     let is_identified = draw(RequestOption::RequestId, chances.request_id, (0, 0)).is_some();
     let regions = draw(RequestOption::AckRegions, chances.ack_regions, ACK_REGIONS);
     // An atomic write accepts a time to live only if it includes a put.
-    let writes_value = |it: &Command| matches!(it, Command::Put(..) | Command::CompareAndSet(..));
+    let takes_ttl = |it: &Command| {
+        matches!(
+            it,
+            Command::Put(..) | Command::CompareAndSet(..) | Command::Touch(_)
+        )
+    };
     let ttl_ms = draw(RequestOption::Ttl, chances.ttl, chances.ttl_ms)
-        .filter(|_| command.parts().iter().any(writes_value));
+        .filter(|_| command.parts().iter().any(takes_ttl));
     let staleness_ms = draw(RequestOption::Staleness, chances.staleness, STALENESS_MS);
     let deadline_bits = draw(
         RequestOption::ShortDeadline,

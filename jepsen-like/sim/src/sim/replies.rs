@@ -10,7 +10,7 @@
 //! | --- | --- |
 //! | `tokens.rs` | The property `reply_tokens`: rules K1 to K6 |
 //! | `receipts.rs` | The property `reply_receipts`: rules P1 to P5 |
-//! | `writes.rs` | The property `logged_writes`: rules W1 to W3 |
+//! | `writes.rs` | The property `logged_writes`: rules W1 to W4 |
 //! | `facts.rs` | The record of what each node has written, synced and acknowledged |
 //! | `entries.rs` | All log entries, by shard and by row |
 //! | `counts.rs` | The numbers of comparisons |

@@ -132,7 +132,7 @@ impl Checker<'_> {
         let is_exact = expected.is_exact();
         let is_absent = matches!(shown, Shown::Absent | Shown::Read(Found::Nothing, _));
         let has_expiry = matches!(shown, Shown::Read(..) | Shown::Listed(..));
-        let was_live = last.ttl.is_some() && !matches!(last.change, Change::Delete);
+        let was_live = last.ttl.is_some() && !matches!(last.change, Change::Delete | Change::Touch);
         let is_concurrent = writes.windows(2).any(|pair| {
             let (a, b) = (&pair[0].call, &pair[1].call);
             a.saw(b).max(b.saw(a)) == Truth::No

@@ -260,6 +260,8 @@ impl<'a> Clients<'a> {
             Operation::Get(row) => Some(build(Command::Get(names.rows[*row].clone()), CHANCES)),
             Operation::Write(update) => {
                 let ttl = match names.all[update.changes[0].0].value_type {
+                    // A touch needs a time to live if its keyspace has none.
+                    _ if update.is_touch() && self.history.ttl.is_none() => 1000,
                     ValueType::Register | ValueType::Map => TTL_PERMILLE,
                     _ => 0,
                 };

@@ -30,6 +30,8 @@ pub(super) enum Change {
     Put(Bytes),
     /// Deletes the row, removes an element, or turns a flag off.
     Delete,
+    /// Extends the expiry of a register. An acknowledged touch is recorded only if it has found a value.
+    Touch,
     /// Replaces the siblings that a read has returned.
     Replace(SiblingsRead, Option<Bytes>),
     Increment(i64),

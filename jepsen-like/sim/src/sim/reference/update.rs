@@ -56,7 +56,7 @@ impl Condition {
 #[derive(Debug)]
 pub(super) struct Update {
     pub(super) changes: Vec<(usize, Change)>,
-    /// The time to live in the request, which applies only to its puts.
+    /// The time to live in the request, which applies only to its puts, or to its touch.
     pub(super) ttl: Option<Duration>,
     /// The condition of a single put or delete.
     pub(super) condition: Option<Condition>,
@@ -65,6 +65,10 @@ pub(super) struct Update {
 }
 
 impl Update {
+    pub(super) fn is_touch(&self) -> bool {
+        matches!(self.changes[..], [(_, Change::Touch)])
+    }
+
     pub(super) fn command(&self, names: &Names) -> Option<Command> {
         let (first, change) = self.changes.first()?;
         let row = names.rows[*first].clone();
@@ -104,7 +108,11 @@ impl Update {
         result: &Result<Reply, Refusal>,
         history: &mut History<'_>,
     ) {
-        if !result.as_ref().is_err_and(|it| it.applied == Applied::No) {
+        let has_no_effect = match result {
+            Ok(reply) => self.is_touch() && reply.answer.touched().is_none(),
+            Err(refusal) => refusal.applied == Applied::No,
+        };
+        if !has_no_effect {
             let timestamps = batch::timestamps(result);
             if !timestamps.is_sorted_by(|a, b| a < b) {
                 let text = format!(
@@ -114,7 +122,9 @@ impl Update {
             }
             for (at, (row, change)) in self.changes.iter().enumerate() {
                 let timestamp = timestamps.get(at).copied().or(call.timestamp);
-                let ttl = self.ttl.filter(|_| matches!(change, Change::Put(_)));
+                let ttl = self
+                    .ttl
+                    .filter(|_| matches!(change, Change::Put(_) | Change::Touch));
                 history.write(Call { timestamp, ..call }, *row, change.clone(), ttl);
             }
         }
@@ -134,6 +144,8 @@ impl Update {
             (Change::Increment(amount), Err(Reason::BelowZero)) => {
                 (NO_REQUEST, Some(Shown::Below(-*amount)))
             }
+            (Change::Touch, Ok(_)) if has_no_effect => (NO_REQUEST, Some(Shown::Absent)),
+            (Change::Touch, Ok(_)) => (NO_REQUEST, Some(Shown::Present)),
             // The condition did not see the write itself.
             (_, Ok(_)) => (NO_REQUEST, tested(true)),
             (_, Err(Reason::ConditionFailed)) => (NO_REQUEST, tested(false)),
@@ -158,6 +170,7 @@ fn command_of(index: usize, change: &Change, names: &Names) -> Command {
         Change::Put(value) => Command::Put(row, value.clone()),
         Change::Delete if is_element => Command::RemoveElement(row),
         Change::Delete => Command::Delete(row),
+        Change::Touch => Command::Touch(row),
         Change::Replace(read, value) => Command::Replace(row, read.context.clone(), value.clone()),
         Change::Increment(amount) => Command::Increment(row, *amount),
         Change::Add => Command::AddElement(row),

@@ -35,8 +35,8 @@ const HOT_ROWS: usize = 5;
 const AUDITED_RANGES: usize = 8;
 const AUDITED_ROWS: usize = 10;
 
-/// Whether a row accepts puts that share a log entry.
-fn takes_shared_puts(name: &Name) -> bool {
+/// Whether a row accepts touches, and puts that share a log entry.
+fn is_plain_register(name: &Name) -> bool {
     name.value_type != ValueType::Bundle && matches!(name.kind, Kind::Register)
 }
 
@@ -137,7 +137,13 @@ impl<'a> Workload<'a> {
             25..29 if is_deletable => (self.clear(row), drawn),
             roll => {
                 let update = match roll {
-                    84..90 if takes_shared_puts(&self.names.all[row]) => self.batch(row),
+                    29..41 if is_plain_register(&self.names.all[row]) => Update {
+                        changes: vec![(row, Change::Touch)],
+                        ttl: None,
+                        condition: None,
+                        is_batch: false,
+                    },
+                    84..90 if is_plain_register(&self.names.all[row]) => self.batch(row),
                     _ => self.update(row, roll >= 90, history, now_us),
                 };
                 let is_weak = update.changes.len() > 1 || value_type == ValueType::Quota;
@@ -243,7 +249,7 @@ impl<'a> Workload<'a> {
         let (names, mut changes) = (self.names, Vec::new());
         for (index, other) in names.all.iter().enumerate() {
             let is_candidate =
-                takes_shared_puts(other) && names.rows[index].shard() == names.rows[row].shard();
+                is_plain_register(other) && names.rows[index].shard() == names.rows[row].shard();
             if index == row || (is_candidate && self.random.chance(250)) {
                 changes.push((index, Change::Put(self.unique_value())));
             }

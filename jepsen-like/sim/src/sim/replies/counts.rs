@@ -27,6 +27,7 @@ pub enum Count {
     Dependencies,
     OwnExpiry,
     KeptExpiry,
+    TouchedVersion,
 }
 
 impl Count {
@@ -47,6 +48,7 @@ impl Count {
             Count::Dependencies => (WRITES, "W1"),
             Count::OwnExpiry => (WRITES, "W2"),
             Count::KeptExpiry => (WRITES, "W3"),
+            Count::TouchedVersion => (WRITES, "W4"),
         }
     }
 }

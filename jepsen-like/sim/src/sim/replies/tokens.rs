@@ -307,8 +307,12 @@ fn matches_request(logged: &LoggedEntry, request: &Request, replied: Hlc) -> boo
         (None, None) => entry.hlc >= replied,
         _ => false,
     };
-    // The merge of a row that has since been deleted changes nothing.
-    let is_dropped = matches!(request.command, Command::Merge(..)) && entry.changes.is_empty();
+    if entry.is_touch() != matches!(request.command, Command::Touch(_)) {
+        return false;
+    }
+    // The merge of a row that has since been deleted changes nothing, and neither do some touches.
+    let is_dropped = matches!(request.command, Command::Merge(..) | Command::Touch(_))
+        && entry.changes.is_empty();
     let mut rows = request.command.parts().iter().filter_map(Command::row);
     is_same_request && (is_dropped || rows.all(|it| logged.change_of(it).is_some()))
 }

@@ -1,10 +1,12 @@
 //! The property `logged_writes`: the log entry of an acknowledged write has what its request asked for.
 //!
-//! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else. A request that does not wait for
-//!   its token may withhold the regions in which a node was unreachable. An eventual or regional write may withhold any region.
+//! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else, except for the row of a touch. A
+//!   request that does not wait for its token may withhold the regions in which a node was unreachable. An eventual or regional write may
+//!   withhold any region.
 //! - W2: a register's value expires after the request's time to live, or else after the keyspace's. A pending jump of the clocks can
 //!   extend that time by more than a minute.
 //! - W3: with `keeps_ttl`, a `strong` write has the expiry of a value that it can have replaced.
+//! - W4: below `strong`, a touch logs a state that another entry has, except that it expires later.
 //!
 //! Any attempt of a request can have caused the entry, so W1 accepts the token of each attempt. `transactions/ledger.rs` checks the entries
 //! of transactions.
@@ -12,8 +14,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
 use hansa_consistency::limits::CLOCK_JUMP_MS;
+use hansa_consistency::record::Change;
 use hansa_consistency::replica::inspection;
 use hansa_consistency::request::Level;
 use hansa_consistency::session::Context;
@@ -32,6 +36,10 @@ impl Comparison<'_> {
             return;
         }
         self.check_dependencies(entries);
+        let touches = entries.iter().filter(|it| it.entry.is_touch());
+        for change in touches.flat_map(|it| &it.entry.changes) {
+            self.check_touch(change);
+        }
         if let Command::Put(row, _) | Command::CompareAndSet(row, _, Some(_)) =
             &self.request.command
             && let Answer::Written { etag, .. } = &reply.answer
@@ -76,14 +84,31 @@ impl Comparison<'_> {
     fn check_dependencies(&mut self, entries: &[Arc<LoggedEntry>]) {
         let (facts, request) = (self.facts, self.request);
         let tokens = facts.tokens_of(request);
+        let may_add =
+            request.level == Level::Strong || matches!(request.command, Command::Touch(_));
         let matches = |deps: &Context, token: &Context| {
-            covers(deps, &self.shared_part(token))
-                && (request.level == Level::Strong || covers(token, deps))
+            covers(deps, &self.shared_part(token)) && (may_add || covers(token, deps))
         };
         let deps: Vec<&Context> = entries.iter().map(|it| &it.entry.deps).collect();
         let holds = (tokens.iter()).any(|token| deps.iter().any(|it| matches(it, token)));
         self.require(Count::Dependencies, holds, || {
             format!("the write was logged with the dependencies {deps:?}")
+        });
+    }
+
+    fn check_touch(&mut self, change: &Change) {
+        let (row, touched) = (&change.row, &change.state);
+        let is_original = |it: &State| {
+            it.stamp() == touched.stamp()
+                && it.bytes() == touched.bytes()
+                && it.expires_at() > Hlc::ZERO
+                && it.expires_at() < touched.expires_at()
+        };
+        let logged = self.facts.entries.of_row(row).iter();
+        let mut changes = logged.filter_map(|it| it.change_of(row));
+        let holds = changes.any(|it| is_original(&it.state));
+        self.require(Count::TouchedVersion, holds, || {
+            format!("{touched:?} does not extend a logged version")
         });
     }
 

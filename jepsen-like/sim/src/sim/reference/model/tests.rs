@@ -99,6 +99,28 @@ fn model_orders_concurrent_register_writes_by_timestamp() {
 }
 
 #[test]
+fn model_lets_a_touch_extend_only_the_live_value_that_it_finds() {
+    let login = expiring(10, write(0, 0, put("login")));
+    let touch = |ms, ttl_s| expiring(ttl_s, write(1, ms, Change::Touch));
+    let until = |ms| listed(Found::Value("login".into()), Some(ms));
+    let extended = [login.clone(), touch(5000, 20), touch(6000, 1)];
+    let expected = read(Kind::Register, &extended, 20_000);
+    assert_only(&expected, &until(25_000));
+    assert!(!expected.permits(&until(10_000)));
+
+    let too_late = [login.clone(), touch(15_000, 20)];
+    assert_only(&read(Kind::Register, &too_late, 20_000), &Shown::Absent);
+    let deleted = [
+        login.clone(),
+        write(0, 5000, Change::Delete),
+        touch(5010, 20),
+    ];
+    assert_only(&read(Kind::Register, &deleted, 7000), &Shown::Absent);
+    let replaced = [login, write(0, 5000, put("new")), touch(5010, 20)];
+    assert_only(&read(Kind::Register, &replaced, 7000), &value("new"));
+}
+
+#[test]
 fn model_lets_a_strong_write_win_over_a_later_write_that_has_not_seen_it() {
     let first = strong(write(0, 0, put("strong")));
     let concurrent = [first.clone(), write(1, 10, put("weak"))];
