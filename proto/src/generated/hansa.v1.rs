@@ -347,6 +347,42 @@ pub struct DeleteReply {
     #[prost(bytes = "bytes", tag = "2")]
     pub etag: ::prost::bytes::Bytes,
 }
+/// A request to extend the expiry of a register, at any level. The value and the etag do not change, and the expiry
+/// never moves earlier. It requires the permission `put` and stored format 6, and is safe to repeat.
+/// See `docs/build/ranges-and-expiry.md`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TouchRequest {
+    /// The name of a register or map keyspace, 1 to 64 bytes.
+    #[prost(string, tag = "1")]
+    pub keyspace: ::prost::alloc::string::String,
+    /// The partition key, 1 to 4096 bytes. The partition key and sort key can total at most 4096 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// The sort key. May be empty.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub sort: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub options: ::core::option::Option<RequestOptions>,
+    /// The value lives for at least this many milliseconds from now, from 1000 to 315360000000 (ten years). 0 uses the
+    /// keyspace's time to live, and is invalid if the keyspace has none.
+    #[prost(uint64, tag = "5")]
+    pub ttl_ms: u64,
+    /// The register field to touch. Required for map keyspaces and not allowed otherwise.
+    #[prost(message, optional, tag = "6")]
+    pub field: ::core::option::Option<Field>,
+}
+/// The reply to a successful Touch. Touching an absent row is not an error.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TouchReply {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ReplyHeader>,
+    /// False if the row is absent, deleted or expired. Nothing was written then.
+    #[prost(bool, tag = "2")]
+    pub found: bool,
+    /// The Unix time in milliseconds at which the value now expires. 0 if it never expires, or was not found.
+    #[prost(uint64, tag = "3")]
+    pub expires_at_ms: u64,
+}
 /// A request to delete all rows of a partition key, a set or a map. It requires the permissions `delete` and
 /// `scan`.
 ///
@@ -1946,7 +1982,7 @@ pub struct PipeRequest {
     /// The operation. Required, unless `cancel` or `ping` is set.
     #[prost(
         oneof = "pipe_request::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub body: ::core::option::Option<pipe_request::Body>,
 }
@@ -1993,6 +2029,8 @@ pub mod pipe_request {
         Indexes(super::IndexesRequest),
         #[prost(message, tag = "25")]
         BatchWrite(super::BatchWriteRequest),
+        #[prost(message, tag = "26")]
+        Touch(super::TouchRequest),
     }
 }
 /// One reply on a Pipe.
@@ -2003,7 +2041,7 @@ pub struct PipeReply {
     pub id: u64,
     #[prost(
         oneof = "pipe_reply::Body",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22, 23, 24, 25"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21, 22, 23, 24, 25, 26"
     )]
     pub body: ::core::option::Option<pipe_reply::Body>,
 }
@@ -2055,6 +2093,8 @@ pub mod pipe_reply {
         Indexes(super::IndexesReply),
         #[prost(message, tag = "25")]
         BatchWrite(super::BatchWriteReply),
+        #[prost(message, tag = "26")]
+        Touch(super::TouchReply),
     }
 }
 /// The handshake of a Pipe, which identifies the node.
@@ -2545,6 +2585,25 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Delete"));
             self.inner.unary(req, path, codec).await
         }
+        /// Extends the expiry of a register. It never restores a deleted row, and never overrides a put or a delete.
+        pub async fn touch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TouchRequest>,
+        ) -> std::result::Result<tonic::Response<super::TouchReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Touch");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Touch"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Deletes a whole partition key, set or map. Rows that are added concurrently survive.
         pub async fn clear(
             &mut self,
@@ -2949,6 +3008,13 @@ pub mod kv_server {
         ) -> std::result::Result<tonic::Response<super::DeleteReply>, tonic::Status> {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
+        /// Extends the expiry of a register. It never restores a deleted row, and never overrides a put or a delete.
+        async fn touch(
+            &self,
+            request: tonic::Request<super::TouchRequest>,
+        ) -> std::result::Result<tonic::Response<super::TouchReply>, tonic::Status> {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
         /// Deletes a whole partition key, set or map. Rows that are added concurrently survive.
         async fn clear(
             &self,
@@ -3298,6 +3364,49 @@ pub mod kv_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DeleteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Kv/Touch" => {
+                    #[allow(non_camel_case_types)]
+                    struct TouchSvc<T: Kv>(pub Arc<T>);
+                    impl<T: Kv> tonic::server::UnaryService<super::TouchRequest>
+                    for TouchSvc<T> {
+                        type Response = super::TouchReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TouchRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Kv>::touch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TouchSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9522,7 +9631,7 @@ pub struct ForwardedRequest {
     pub keep_ttl: bool,
     #[prost(
         oneof = "forwarded_request::Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42, 43"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 40, 15, 17, 20, 21, 22, 41, 42, 43, 45"
     )]
     pub command: ::core::option::Option<forwarded_request::Command>,
 }
@@ -9572,6 +9681,9 @@ pub mod forwarded_request {
         /// The encoded part of an index query. Requires format 4.
         #[prost(bytes, tag = "43")]
         IndexQuery(::prost::bytes::Bytes),
+        /// Extends the expiry of the register with this storage key. Requires format 6.
+        #[prost(bytes, tag = "45")]
+        Touch(::prost::bytes::Bytes),
     }
 }
 /// Writes a register.
