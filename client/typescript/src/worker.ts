@@ -32,6 +32,7 @@ const PULL_MAX = 1000;
 /** These limits keep an acknowledgment below 1 MiB. The node records only the first 1024 bytes of a reason. */
 const RESULTS_MAX = 250;
 const WHY_LENGTH_MAX = 1024;
+const STILL_RUNNING = "an earlier attempt of the change is still running";
 
 /** Processes one change. The change is done when the function returns or its promise resolves. */
 export type Handler = (delivery: Delivery) => unknown;
@@ -144,12 +145,16 @@ export class Worker {
     const stale = new Set(this.#waiting.filter((it) => this.#isStale(it)));
     // The handlers are slower than measured. Without the reset, a hung worker would keep taking changes from the others.
     if ([...stale].some((it) => !this.#running.has(it.key))) this.#meanMs = Infinity;
-    this.#release((it) => stale.has(it));
+    // A release uses no try, so a change whose handler hangs would never become a dead letter.
+    const isHung = (it: Job) => stale.has(it) && it.delivery.alone === true && this.#running.has(it.key);
+    if (!this.#isStopping) this.#giveBack(isHung, { outcome: "failed", why: STILL_RUNNING });
+    this.#giveBack((it) => stale.has(it), { outcome: "released" });
   }
 
-  #release(isReleased: (job: Job) => boolean): void {
-    for (const { delivery } of this.#waiting.filter(isReleased)) this.#report({ delivery, outcome: "released" });
-    this.#waiting = this.#waiting.filter((it) => !isReleased(it));
+  /** Reports a result for waiting changes without starting them. */
+  #giveBack(isChosen: (job: Job) => boolean, result: Omit<Result, "delivery">): void {
+    for (const { delivery } of this.#waiting.filter(isChosen)) this.#report({ delivery, ...result });
+    this.#waiting = this.#waiting.filter((it) => !isChosen(it));
   }
 
   #managePull(): void {
@@ -195,7 +200,7 @@ export class Worker {
       if (this.#running.has(job.key)) continue;
       if (job.delivery.alone) {
         // If this change crashes the process, no other change may be lost with it.
-        this.#release((it) => it !== job);
+        this.#giveBack((it) => it !== job, { outcome: "released" });
         if (this.#active().length === 0 && this.#results.size === 0 && !this.#pulling) void this.#handle(job);
         return;
       }

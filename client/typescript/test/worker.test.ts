@@ -193,12 +193,14 @@ describe("run", TIMEOUT, () => {
     await worker.stop();
   });
 
-  test("an overdue handler holds back its own key, but not a lone change of another key", async (t) => {
+  test("an overdue handler fails a lone change of its key, and does not hold back one of another key", async (t) => {
     const world = await setUp(t, 1000);
     const worker = world.run(2);
     await world.deliver("a");
     await world.deliver("a!");
-    await becomes(() => world.sent("released"), ["a!"]);
+    const failed = () => world.acks.flatMap((it) => it.failed).map((it) => [it.handle, it.why]);
+    await becomes(failed, [["a!", "an earlier attempt of the change is still running"]]);
+    assert.deepEqual(world.sent("released"), []);
     // The node offers a released change again.
     await eventually(async () => {
       if (world.open.length > 0) await world.deliver("b!");
