@@ -60,6 +60,7 @@ export class Client extends Operations {
       await router.close();
       throw error;
     }
+    router.checkHomeRegion();
     return new Client(router);
   }
 

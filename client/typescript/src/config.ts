@@ -10,13 +10,13 @@ export interface Certs {
 
 export interface ClientOptions {
   /**
-   * The nodes to connect to. A string is `URL` or `REGION=URL`, where a URL is `http://host:port` or `https://host:port`. A node
-   * in another region than stated is not used.
+   * The nodes to connect to. A string is `URL` or `REGION=URL`, where a URL is `http://host:port` or `https://host:port`. Plain
+   * `host:port` uses TLS if `certs` is set. A node in another region than stated is not used.
    */
   endpoints: readonly (string | { url: string; region?: string })[];
   /**
    * The home region. The client tries its endpoints first. Requests at level regional go only there. Without a home region,
-   * they all go to the region of the first such request.
+   * they all go to the region of the first such request. `connect` warns if nodes answer, but none is in this region.
    */
   region?: string;
   /** Fails a call instead of sending it to another region. Requires `region`. */

@@ -150,8 +150,9 @@ export class Dialer {
     return typeof this.#token === "function" || this.#certs?.user !== undefined;
   }
 
-  /** Parses a URL, and checks that the credentials suit it. */
-  address(url: string): Address {
+  /** Parses a URL or `host:port`, and checks that the credentials suit it. */
+  address(text: string): Address {
+    const url = /^[^/]+:\d+\/?$/.test(text) ? `${this.#certs ? "https" : "http"}://${text}` : text;
     const address = new Address(url);
     if (address.isSecure && !this.#certs) {
       throw invalid(`\`${url}\` uses TLS, but no certificates are configured: set \`certs\``, "certs");

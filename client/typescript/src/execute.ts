@@ -86,8 +86,8 @@ class Call {
   #pauses = 0;
   /** The endpoints tried since the last pause. */
   readonly #tried = new Set<Endpoint>();
-  /** The reason why each endpoint could not be reached. */
-  readonly #unreached = new Map<Endpoint, string>();
+  /** The latest error of each endpoint that could not serve the call. */
+  readonly #failures = new Map<Endpoint, HansaError>();
   #lastEndpoint: Endpoint | undefined;
   #waitsFor: "session" | "connection" | "slot" | "confirmation" | "reply" = "connection";
   /** Whether an attempt may have been applied. */
@@ -220,7 +220,8 @@ class Call {
         if (!(failed instanceof FailedAttempt)) throw failed;
         this.#scope.throwIfEnded();
         const { error } = failed;
-        if (error.kind === "unreachable") this.#unreached.set(endpoint, error.description);
+        // An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
+        if (error.temporary || error.reason === "WRONG_ENDPOINT") this.#failures.set(endpoint, error);
         // An endpoint that is down would otherwise hide this error forever.
         if (error.reason === "CURSOR_TOO_OLD") tooOld = error;
         if (failed.failure === "noQuorum") this.#noQuorum ??= error;
@@ -228,7 +229,7 @@ class Call {
         if (failed.failure === "broken" && this.#writeClass) this.#noQuorum = undefined;
         if (!(await this.#prepareRetry(endpoint, failed))) {
           if (this.#noQuorum && (error.temporary || failed.failure !== "permanent")) throw this.#noQuorum;
-          throw tooOld ?? (error.kind === "unreachable" ? unreachable(this.#describeUnreached()) : error);
+          throw tooOld ?? (error.kind === "unreachable" ? this.#mostInformativeError() : error);
         }
       }
     }
@@ -587,8 +588,15 @@ class Call {
     if (this.plan.session && token?.length) this.plan.session.token = Uint8Array.from(token);
   }
 
-  #describeUnreached(): string {
-    return [...this.#unreached.values()].join("; ");
+  /** For a call whose last attempt did not reach a node. The answer of another endpoint says more. */
+  #mostInformativeError(): HansaError {
+    const [endpoint, answer] = [...this.#failures].find(([, it]) => it.kind !== "unreachable") ?? [];
+    this.#lastEndpoint = endpoint ?? this.#lastEndpoint;
+    return answer ?? unreachable(this.#describeFailures());
+  }
+
+  #describeFailures(): string {
+    return [...this.#failures.values()].map((it) => it.description).join("; ");
   }
 
   #interruption(interrupted: Interrupted): HansaError {
@@ -619,7 +627,7 @@ class Call {
         );
       case "connection":
         return unreachable(
-          `no endpoint could be reached before the deadline: ${this.#describeUnreached() || "no reply"}`,
+          `no endpoint could be reached before the deadline: ${this.#describeFailures() || "no reply"}`,
         );
     }
   }

@@ -4,6 +4,7 @@ import type { ConnectOptions } from "./config.js";
 import { Dialer, parseEndpoints } from "./dial.js";
 import { invalid } from "./errors.js";
 import { Endpoint, Shared } from "./endpoint.js";
+import { warnOnce } from "./options.js";
 import { ignore, Interrupted, Scope } from "./scope.js";
 import { duration } from "./wire.js";
 import type { WriteClass } from "./write-health.js";
@@ -18,6 +19,8 @@ const READS_PER_HEDGE = 10;
 const HEDGE_CREDIT_MAX = 10 * READS_PER_HEDGE;
 /** An endpoint that has not been measured is assumed to be in a far region. */
 const ROUND_TRIP_UNKNOWN_MS = 200;
+/** Round-trip times that differ by at most this much count as equal. It exceeds the usual noise of a handshake. */
+const EQUALLY_NEAR_MS = 10;
 /** The longest time that closing waits for the changes of cancelled pulls to be released. */
 const CLOSE_WAIT_MS = 1000;
 
@@ -65,15 +68,29 @@ export class Router {
   order(write?: WriteClass): Endpoint[] {
     const isUnhealthy = (it: Endpoint) => it.down || it.silent || (write !== undefined && it.writes[write].isStalled);
     const roundTrip = (it: Endpoint) => it.roundTripMs ?? ROUND_TRIP_UNKNOWN_MS;
-    return this.endpoints
-      .filter((it) => it.role !== "gone" && this.mayUse(it.region))
-      .sort(
-        (a, b) =>
-          Number(isUnhealthy(a)) - Number(isUnhealthy(b)) ||
-          Number(a.role === "standby") - Number(b.role === "standby") ||
-          Number(this.#isHome(b)) - Number(this.#isHome(a)) ||
-          roundTrip(a) - roundTrip(b),
-      );
+    const byClass = (a: Endpoint, b: Endpoint) =>
+      Number(isUnhealthy(a)) - Number(isUnhealthy(b)) ||
+      Number(a.role === "standby") - Number(b.role === "standby") ||
+      Number(this.#isHome(b)) - Number(this.#isHome(a));
+    const usable = this.endpoints.filter((it) => it.role !== "gone" && this.mayUse(it.region));
+    const sorted = [...usable].sort((a, b) => byClass(a, b) || roundTrip(a) - roundTrip(b));
+    const [best] = sorted;
+    if (!best) return sorted;
+    // Otherwise noise would send each new client to another region, where it misses the previous client's writes.
+    const isNear = (it: Endpoint) => byClass(it, best) === 0 && roundTrip(it) <= roundTrip(best) + EQUALLY_NEAR_MS;
+    const region = usable.find(isNear)?.region;
+    const isChosen = (it: Endpoint) => isNear(it) && it.region === region;
+    return sorted.sort((a, b) => Number(isChosen(b)) - Number(isChosen(a)));
+  }
+
+  /** Warns if no endpoint is known to be in the home region. This is not an error, because its nodes may only be down. */
+  checkHomeRegion(): void {
+    const regions = new Set(this.endpoints.flatMap((it) => it.region ?? []));
+    if (this.#home === undefined || regions.size === 0 || regions.has(this.#home)) return;
+    const text =
+      `no endpoint in the home region \`${this.#home}\` has answered; the other endpoints are in ` +
+      `${[...regions].sort().join(", ")}. Check the spelling of the region, and that its nodes are running`;
+    warnOnce("HANSA_UNKNOWN_REGION", text);
   }
 
   /** Connects to all endpoints. Waits for one in the home region, but not much longer than for the first of all. */

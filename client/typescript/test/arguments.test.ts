@@ -310,7 +310,7 @@ describe("arguments", TIMEOUT, () => {
       () => client.lock("k", "a", { leaseMs: 500 }),
       () => client.lock("k", "a", { waitMs: -1 }),
       () => Client.connect({ endpoints: [] }),
-      () => Client.connect({ endpoints: [node.url.replace("http://", "")] }),
+      () => Client.connect({ endpoints: ["localhost"] }),
       () => Client.connect({ endpoints: [node.url], stayInRegion: true }),
     ]) {
       await failure(call(), { reason: "INVALID", applied: "no" });
