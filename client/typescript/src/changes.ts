@@ -1,6 +1,7 @@
 // Change streams. A stream is a series of calls, each of which passes the cursor from the previous reply.
 
 import { asPartOf } from "./calls.js";
+import { performance } from "./clock.js";
 import { amend, HansaError, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";

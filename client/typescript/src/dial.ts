@@ -1,27 +1,21 @@
-// Endpoint addresses, credentials and gRPC channels.
+// Endpoint addresses and credentials.
 
 import { X509Certificate } from "node:crypto";
 import { createReadStream } from "node:fs";
 import { readFile } from "node:fs/promises";
-import { isIP, type Socket } from "node:net";
+import { isIP } from "node:net";
 import { join } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { createSecureContext, type SecureContext } from "node:tls";
 
-import * as grpc from "@grpc/grpc-js";
-
 import { wallClock } from "./clock.js";
 import type { Certs, ConnectOptions } from "./config.js";
+import { KEEPALIVE_INTERVAL_MS, type Metadata } from "./connection.js";
 import { describe, invalid } from "./errors.js";
 import { checkOptions } from "./options.js";
 
-/** The largest request or reply. */
-export const MESSAGE_BYTES_MAX = 4 << 20;
 /** A wrong path must not fill the memory. */
 const TOKEN_FILE_BYTES_MAX = 4096;
-const KEEPALIVE_INTERVAL_MS = 1000;
-/** The longest delay of a timer. */
-const NEVER_MS = 2 ** 31 - 1;
 
 /** Accepts objects, and strings that list `URL` or `REGION=URL` with commas. */
 export function parseEndpoints(endpoints: ConnectOptions["endpoints"]): { url: string; region?: string }[] {
@@ -51,7 +45,8 @@ export function parseEndpoints(endpoints: ConnectOptions["endpoints"]): { url: s
 export class Address {
   readonly host: string;
   readonly isSecure: boolean;
-  readonly target: string;
+  readonly port: number;
+  readonly origin: string;
 
   constructor(readonly url: string) {
     const parsed = URL.canParse(url) ? new URL(url) : undefined;
@@ -60,7 +55,8 @@ export class Address {
     }
     this.isSecure = parsed.protocol === "https:";
     this.host = parsed.hostname.replace(/^\[|\]$/g, "");
-    this.target = `dns:${parsed.hostname}:${parsed.port || (this.isSecure ? 443 : 80)}`;
+    this.port = Number(parsed.port || (this.isSecure ? 443 : 80));
+    this.origin = parsed.origin;
   }
 
   get isLoopback(): boolean {
@@ -68,67 +64,7 @@ export class Address {
   }
 }
 
-/** A gRPC channel with a connection of its own. */
-export interface Connection {
-  channel: grpc.Client;
-  /** The number of bytes that have arrived, including those of incomplete messages. */
-  bytesRead(): number;
-  /** Closes the socket without waiting for the node. */
-  destroy(): void;
-}
-
-/** grpc-js reports only whole messages. Its credentials are the one place where it hands out the socket. */
-class ObservingCredentials extends grpc.ChannelCredentials {
-  /** If a name has several addresses, the channel may connect to more than one before it chooses. */
-  readonly #sockets: { tcp: Socket; outer: Socket }[] = [];
-
-  constructor(private readonly inner: grpc.ChannelCredentials) {
-    super();
-  }
-
-  _isSecure(): boolean {
-    return this.inner._isSecure();
-  }
-
-  _equals(other: grpc.ChannelCredentials): boolean {
-    return other === this;
-  }
-
-  _createSecureConnector(
-    ...args: Parameters<grpc.ChannelCredentials["_createSecureConnector"]>
-  ): grpc.experimental.SecureConnector {
-    const connector = this.inner._createSecureConnector(...args);
-    return {
-      connect: async (tcp) => {
-        const result = await connector.connect(tcp);
-        this.#sockets.push({ tcp, outer: result.socket });
-        return result;
-      },
-      waitForReady: () => connector.waitForReady(),
-      getCallCredentials: () => connector.getCallCredentials(),
-      destroy: () => connector.destroy(),
-    };
-  }
-
-  bytesRead(): number {
-    return this.#sockets.reduce((sum, it) => sum + it.tcp.bytesRead, 0);
-  }
-
-  destroy(): void {
-    for (const { outer } of this.#sockets) outer.destroy();
-  }
-}
-
-function createConnection(target: string, inner: grpc.ChannelCredentials, options: grpc.ChannelOptions): Connection {
-  const credentials = new ObservingCredentials(inner);
-  return {
-    channel: new grpc.Client(target, credentials, options),
-    bytesRead: () => credentials.bytesRead(),
-    destroy: () => credentials.destroy(),
-  };
-}
-
-/** Creates channels. It loads the credentials again for each one, so they can be rotated. */
+/** Holds the credentials. It loads them again for each connection, so they can be rotated. */
 export class Dialer {
   readonly #certs: Certs | undefined;
   readonly #token: ConnectOptions["token"];
@@ -170,9 +106,8 @@ export class Dialer {
   }
 
   /** Returns the headers that carry the current token. */
-  async metadata(): Promise<grpc.Metadata> {
-    const metadata = new grpc.Metadata();
-    if (this.#token === undefined) return metadata;
+  async metadata(): Promise<Metadata> {
+    if (this.#token === undefined) return {};
     let loaded: unknown;
     try {
       loaded = typeof this.#token === "function" ? await this.#token() : this.#token;
@@ -184,42 +119,12 @@ export class Dialer {
     if (!/^[!-~]+$/.test(token)) {
       throw invalid("invalid token: pass it exactly as `hansa access token` printed it", "token");
     }
-    metadata.set("authorization", `Bearer ${token}`);
-    return metadata;
+    return { authorization: `Bearer ${token}` };
   }
 
-  /** Returns a channel that has its own connection and has not connected yet. */
-  async connection(address: Address): Promise<Connection> {
-    const options: grpc.ChannelOptions = {
-      "grpc.use_local_subchannel_pool": 1,
-      // Only the SDK knows which requests are safe to retry.
-      "grpc.enable_retries": 0,
-      "grpc.service_config_disable_resolution": 1,
-      // A proxy from the environment would see a token that is meant for a loopback address.
-      "grpc.enable_http_proxy": 0,
-      "grpc.enable_channelz": 0,
-      "grpc.keepalive_time_ms": KEEPALIVE_INTERVAL_MS,
-      // The pings only make the node send bytes. grpc-js would close a connection whose ping waits behind a large value.
-      "grpc.keepalive_timeout_ms": NEVER_MS,
-      "grpc.max_receive_message_length": MESSAGE_BYTES_MAX,
-      // The default of 64 KiB would cost a large reply many round trips.
-      "grpc-node.flow_control_window": MESSAGE_BYTES_MAX,
-    };
-    if (!address.isSecure || !this.#certs) {
-      return createConnection(address.target, grpc.credentials.createInsecure(), options);
-    }
-    const verify: grpc.VerifyOptions = {};
-    if (isIP(address.host)) {
-      // grpc-js would send the IP address as the TLS server name, which TLS forbids and Node.js warns about. Nodes ignore the
-      // name, so send a placeholder and check the certificate against the address.
-      options["grpc.ssl_target_name_override"] = "hansa.invalid";
-      verify.checkServerIdentity = (_, certificate) =>
-        new X509Certificate(certificate.raw).checkIP(address.host)
-          ? undefined
-          : new Error(`the node's certificate is not valid for ${address.host}`);
-    }
-    const context = await readCerts(this.#certs);
-    return createConnection(address.target, grpc.credentials.createFromSecureContext(context, verify), options);
+  /** Returns the certificates for a connection, or undefined if the address does not use TLS. */
+  async secureContext(address: Address): Promise<SecureContext | undefined> {
+    return address.isSecure && this.#certs ? readCerts(this.#certs) : undefined;
   }
 }
 

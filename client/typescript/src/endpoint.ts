@@ -3,10 +3,12 @@
 // Connecting and health tracking run in the background. A call only waits for their results, so a short deadline or a
 // cancellation cannot hide a failure.
 
+import { fromBinary } from "@bufbuild/protobuf";
+
 import { performance } from "./clock.js";
 import type { Address, Dialer } from "./dial.js";
 import { describe, HansaError, invalid, unreachable } from "./errors.js";
-import type { TopologyReply } from "./generated/hansa/v1/admin_pb.js";
+import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { SILENT_AFTER_MS } from "./liveness.js";
 import { Pipe, type PipeObserver } from "./pipe.js";
 import type { Lane } from "./request-ids.js";
@@ -147,10 +149,12 @@ export class Endpoint {
   }
 
   async topology(parent: Scope): Promise<TopologyReply> {
+    if (this.#pipe?.isOpen && !this.#pipe.acceptsCalls) this.retire(this.#pipe);
     const pipe = await parent.wait(this.connect());
     const scope = new Scope(parent, { timeoutMs: this.shared.connectTimeoutMs });
     try {
-      return await pipe.topology(await scope.wait(this.shared.dialer.metadata()), scope);
+      const metadata = await scope.wait(this.shared.dialer.metadata());
+      return fromBinary(TopologyReplySchema, await pipe.unary("Admin/Topology", wire.EMPTY, metadata, scope));
     } catch (error) {
       if (error instanceof HansaError && error.reason === "UNAUTHENTICATED") this.reauthenticate(pipe);
       throw error;

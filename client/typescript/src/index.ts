@@ -5,7 +5,7 @@
 //    consumer.ts.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
-// 4. pipe.ts and dial.ts are the only modules that use gRPC. liveness.ts monitors each connection.
+// 4. pipe.ts sends requests over a gRPC connection from connection.ts. dial.ts has its credentials, and liveness.ts monitors it.
 
 export { BATCH_ITEMS_MAX, type BatchItem, type BatchWritten, type ItemWritten } from "./batch.js";
 export { Client } from "./client.js";

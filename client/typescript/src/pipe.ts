@@ -2,12 +2,11 @@
 
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
-import * as grpc from "@grpc/grpc-js";
 
 import { performance } from "./clock.js";
-import { MESSAGE_BYTES_MAX, type Address, type Connection, type Dialer } from "./dial.js";
+import { Code, Connection, MESSAGE_BYTES_MAX, type Call, type Metadata, type Status } from "./connection.js";
+import type { Address, Dialer } from "./dial.js";
 import { describe, HansaError, invalid, kindOf, unreachable } from "./errors.js";
-import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { PipeReplySchema, PipeRequestSchema, type Hello, type PipeReply } from "./generated/hansa/v1/kv_pb.js";
 import { Instant, Liveness } from "./liveness.js";
 import { FailedAttempt } from "./retry.js";
@@ -28,8 +27,6 @@ export interface PipeObserver {
   silent(): void;
   broken(livedMs: number): void;
 }
-
-type Stream = grpc.ClientDuplexStream<Uint8Array, PipeReply>;
 
 interface OpenRequest {
   resolve(reply: wire.ReplyBody): void;
@@ -54,8 +51,8 @@ export class Pipe {
   readonly roundTripMs: number;
   /** Ends when the stream ends. */
   readonly #scope: Scope;
-  readonly #channel: grpc.Client;
-  readonly #stream: Stream;
+  readonly #connection: Connection;
+  readonly #stream: Call;
   readonly #observer: PipeObserver;
   readonly #open = new Map<bigint, OpenRequest>();
   readonly #slots: Semaphore;
@@ -65,42 +62,41 @@ export class Pipe {
   #nextId = 1n;
   #users = 0;
   #isRetired = false;
+  readonly #openedAt = performance.now();
+  #whyEnded = "the client closed the connection";
   readonly #liveness: Liveness;
   #ping: { id: bigint; sentAt: Instant } | undefined;
 
   /** Connects and waits for the handshake within `attempt`. The pipe then lives at most as long as `lifetime`. */
   static async open(dialer: Dialer, address: Address, attempt: Scope, lifetime: Scope, observer: PipeObserver) {
-    const connection = await attempt.wait(dialer.connection(address));
-    const { channel } = connection;
+    const context = await attempt.wait(dialer.secureContext(address));
     const scope = new Scope(lifetime);
-    scope.onEnd(() => channel.close());
     try {
-      if (!(await attempt.wait(connect(channel)))) {
-        // Only a call reports why a channel could not connect.
-        await requestTopology(channel, new grpc.Metadata(), attempt);
-        throw unreachable("cannot connect");
-      }
+      const connection = await Connection.open(address, context, attempt, scope);
       // Loaded last, so that probing a dead node does not run the application's callback.
       const metadata = await attempt.wait(dialer.metadata());
       // The node then reports that it is receiving a large request.
-      metadata.set("hansa-progress", "1");
+      metadata["hansa-progress"] = "1";
       const askedAt = new Instant();
-      const decode = (data: Buffer) => fromBinary(PipeReplySchema, data);
-      const stream = channel.makeBidiStreamRequest("/hansa.v1.Kv/Pipe", asBuffer, decode, metadata);
-      scope.onEnd(() => stream.cancel());
       const handshake = new Promise<Pipe>((resolve, reject) => {
         const notHansa = (why: string) =>
           unreachable(
             `this address is not the client port of a Hansa node (${why}): use the node's \`listen\` address`,
           );
-        stream.on("error", ({ code, details }: grpc.ServiceError) => {
-          const isOtherService = code === grpc.status.UNIMPLEMENTED || code === grpc.status.INTERNAL;
-          reject(isOtherService ? notHansa(details) : unreachable(details));
-        });
-        stream.on("status", () => reject(notHansa("the stream ended without a handshake")));
-        stream.once("data", ({ body }: PipeReply) => {
-          if (body.case !== "hello") return reject(notHansa("the first message is not a handshake"));
-          resolve(new Pipe(body.value, askedAt, dialer.deadAfterMs, scope, connection, stream, observer));
+        let pipe: Pipe | undefined;
+        const stream = connection.call("Kv/Pipe", metadata, {
+          message: (data) => {
+            const reply = fromBinary(PipeReplySchema, data);
+            if (pipe) return pipe.#deliver(reply);
+            if (reply.body.case !== "hello") throw new Error("the first message is not a handshake");
+            pipe = new Pipe(reply.body.value, askedAt, dialer.deadAfterMs, scope, connection, stream, observer);
+            resolve(pipe);
+          },
+          ended: ({ code, message }) => {
+            if (pipe) return pipe.#broke(message || "the node closed the stream");
+            const isOtherService = code === Code.OK || code === Code.UNIMPLEMENTED || code === Code.INTERNAL;
+            reject(isOtherService ? notHansa(message || "the stream ended without a handshake") : unreachable(message));
+          },
         });
       });
       const pipe = await attempt.wait(handshake);
@@ -118,43 +114,28 @@ export class Pipe {
     deadAfterMs: number,
     scope: Scope,
     connection: Connection,
-    stream: Stream,
+    stream: Call,
     observer: PipeObserver,
   ) {
     this.#scope = scope;
     this.roundTripMs = performance.now() - askedAt.monotonic;
-    this.#channel = connection.channel;
+    this.#connection = connection;
     this.#stream = stream;
     this.#observer = observer;
     const inFlight = hello.inFlightMax || IN_FLIGHT_DEFAULT;
     this.#slots = new Semaphore(inFlight);
     this.#waitingSlots = new Semaphore(hello.waitingMax || Math.ceil((inFlight * 3) / 4));
-    const openedAt = performance.now();
-    let why = "the client closed the connection";
-    const broke = (cause: string) => {
-      if (scope.ended) return;
-      why = cause;
-      scope.end();
-      observer.broken(performance.now() - openedAt);
-    };
     const monitored = {
-      bytesRead: connection.bytesRead,
+      bytesRead: () => connection.bytesRead,
       ping: () => this.#sendPing(),
       receiving: () => observer.heard(),
       silent: () => observer.silent(),
-      dead: () => {
-        broke(`the node sent nothing for ${deadAfterMs} ms`);
-        connection.destroy();
-      },
+      dead: () => this.#broke(`the node sent nothing for ${deadAfterMs} ms`),
     };
     this.#liveness = new Liveness(monitored, deadAfterMs, askedAt);
-    stream.on("data", (reply: PipeReply) => this.#deliver(reply));
-    // A node that shuts down adds a trailer which says that unanswered requests were not applied. It cannot be used here:
-    // grpc-js discards the replies that it has buffered when an error status arrives, so an applied write can look unanswered.
-    stream.on("status", (status: grpc.StatusObject) => broke(status.details || "the node closed the stream"));
     scope.onEnd(() => {
       this.#liveness.stop();
-      const description = `the connection broke before the reply arrived: ${why}`;
+      const description = `the connection broke before the reply arrived: ${this.#whyEnded}`;
       const error = new HansaError({ kind: "unavailable", applied: "no", reason: "CONNECTION_BROKEN", description });
       for (const request of this.#open.values()) request.reject(new FailedAttempt("broken", error));
       this.#open.clear();
@@ -212,14 +193,40 @@ export class Pipe {
     }
   }
 
-  async topology(metadata: grpc.Metadata, scope: Scope): Promise<TopologyReply> {
-    if (!this.isOpen) throw unreachable("the connection broke");
+  /** Whether `unary` can be used. A proxy can end a connection for new calls long before it ends the stream. */
+  get acceptsCalls(): boolean {
+    return this.isOpen && this.#connection.acceptsCalls;
+  }
+
+  /** Makes a call outside the stream, and returns the encoded reply. */
+  async unary(method: string, request: Uint8Array, metadata: Metadata, scope: Scope): Promise<Uint8Array> {
+    scope.throwIfEnded();
+    if (!this.acceptsCalls) throw unreachable("the connection broke");
     this.#users += 1;
+    let call: Call | undefined;
     try {
-      return await requestTopology(this.#channel, metadata, scope);
+      return await scope.wait(
+        new Promise<Uint8Array>((resolve, reject) => {
+          let reply: Uint8Array | undefined;
+          call = this.#connection.call(method, metadata, {
+            message: (data) => void (reply = data),
+            ended: (status) => (status.code === Code.OK && reply ? resolve(reply) : reject(statusError(status))),
+          });
+          call.write(request);
+          call.finish();
+        }),
+      );
     } finally {
+      call?.cancel();
       this.#leave();
     }
+  }
+
+  #broke(why: string): void {
+    if (!this.isOpen) return;
+    this.#whyEnded = why;
+    this.#scope.end();
+    this.#observer.broken(performance.now() - this.#openedAt);
   }
 
   #leave(): void {
@@ -287,10 +294,6 @@ function notSent(): FailedAttempt {
   return new FailedAttempt("notSent", unreachable("the connection broke"));
 }
 
-function asBuffer(data: Uint8Array): Buffer {
-  return Buffer.from(data.buffer, data.byteOffset, data.byteLength);
-}
-
 /** A request that is too large would end the stream and all calls on it, so it is rejected here. */
 function encode(id: bigint, body: wire.RequestBody): Uint8Array {
   let why;
@@ -304,50 +307,17 @@ function encode(id: bigint, body: wire.RequestBody): Uint8Array {
   throw new FailedAttempt("permanent", invalid(why));
 }
 
-/** Returns whether the channel's first connection attempt succeeds. */
-async function connect(client: grpc.Client): Promise<boolean> {
-  const { IDLE, CONNECTING, READY } = grpc.connectivityState;
-  const channel = client.getChannel();
-  let state = channel.getConnectivityState(true);
-  while (state === IDLE || state === CONNECTING) {
-    const before = state;
-    await new Promise((resolve) => channel.watchConnectivityState(before, Infinity, resolve));
-    state = channel.getConnectivityState(false);
-    // The connection was established and has already ended.
-    if (state === IDLE) return false;
-  }
-  return state === READY;
-}
-
-async function requestTopology(channel: grpc.Client, metadata: grpc.Metadata, scope: Scope): Promise<TopologyReply> {
-  scope.throwIfEnded();
-  let call: grpc.ClientUnaryCall | undefined;
-  const reply = new Promise<TopologyReply>((resolve, reject) => {
-    const decode = (data: Buffer) => fromBinary(TopologyReplySchema, data);
-    const finish = (error: grpc.ServiceError | null, topology?: TopologyReply) =>
-      error || !topology ? reject(error ? statusError(error) : wire.badReply(false)) : resolve(topology);
-    call = channel.makeUnaryRequest("/hansa.v1.Admin/Topology", asBuffer, decode, wire.EMPTY, metadata, finish);
-  });
-  try {
-    return await scope.wait(reply);
-  } finally {
-    call?.cancel();
-  }
-}
-
 /** Converts the status of a unary call. A node puts the reason in `google.rpc.Status.details[].value.reason`. */
-function statusError({ code, details, metadata }: grpc.ServiceError): HansaError {
-  const statuses = metadata.get("grpc-status-details-bin").filter((it) => typeof it !== "string");
+function statusError({ code, message, details }: Status): HansaError {
   const text = (data: Uint8Array[]) => Buffer.concat(data).toString();
   try {
-    const info = statuses.flatMap((it) => fields(it, 3)).filter((it) => text(fields(it, 1)).endsWith(".ErrorInfo"));
+    const info = fields(details ?? wire.EMPTY, 3).filter((it) => text(fields(it, 1)).endsWith(".ErrorInfo"));
     const reason = text(info.flatMap((it) => fields(it, 2)).flatMap((it) => fields(it, 1)));
-    if (reason) return new HansaError({ kind: kindOf(code, "no"), applied: "no", reason, description: details });
+    if (reason) return new HansaError({ kind: kindOf(code, "no"), applied: "no", reason, description: message });
   } catch {
     // Malformed details do not come from a node.
   }
-  // grpc-js ends its connection errors with a note that is usually empty.
-  return unreachable(details.replace(/\.? Resolution note: $/, ""));
+  return unreachable(message);
 }
 
 /** Returns the values of one length-delimited field of a protobuf message. */

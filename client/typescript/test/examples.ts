@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 
 import { ENVIRONMENT, startDemo } from "./cluster.js";
@@ -40,21 +40,9 @@ test("the client works", async () => {
   }
 }, 120000);
 
-test("the client works with the manual's fake timers, and keeps the real time", async () => {
-  ${/jest\.useFakeTimers\(\{.*?\}\)/.exec(manual)?.[0] ?? assert.fail("the manual has no fake timers")};
-  const client = await Client.connect({ endpoints: process.env.HANSA_ENDPOINTS, deadlineMs: 30000, discover: true });
-  try {
-    const lock = await client.lock("profiles", "jest/lock", { leaseMs: 600000 });
-    const call = client.increment("counters", "jest/timers", 1);
-    jest.advanceTimersByTime(3600000);
-    expect([(await call).total, lock.held]).toEqual([1n, true]);
-    // A waiter sleeps between its attempts.
-    await expect(client.lock("profiles", "jest/lock", { waitMs: 200 })).rejects.toBeInstanceOf(HansaError);
-    await lock.release();
-  } finally {
-    await client.close();
-    jest.useRealTimers();
-  }
+test("the client ignores fake timers", async () => {
+  jest.useFakeTimers();
+  await require("./out/frozen-time.cjs").useUnderFakeTimers(Client.connect, process.env.HANSA_ENDPOINTS, "profiles", () => jest.advanceTimersByTime(3600000));
 }, 120000);`;
 
 test("the installed package works against the demo", { timeout: 600_000 }, async (t) => {
@@ -73,8 +61,9 @@ test("the installed package works against the demo", { timeout: 600_000 }, async
   for (const [file, text] of programs) writeFileSync(file, text);
   writeFileSync("start.mjs", blocks(readme, "js").join(""));
   writeFileSync("client.test.js", JEST);
+  copyFileSync(new URL("../../frozen-time.ts", import.meta.url), "frozen-time.cts");
   const strict = ["--strict", "--target", "es2022", "--module", "nodenext", "--checkJs", "--outDir", "out"];
-  await run("tsc", ...strict, "start.mjs", ...programs.keys());
+  await run("tsc", ...strict, "start.mjs", "frozen-time.cts", ...programs.keys());
   env.HANSA_ENDPOINTS = await startDemo(t);
 
   await t.test("the quick start prints its documented output", async () => {

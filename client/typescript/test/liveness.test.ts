@@ -5,7 +5,7 @@ import { describe, test, type TestContext } from "node:test";
 
 import { connect, oneNode, startNode } from "./fake.js";
 import { Link } from "./proxy.js";
-import { eventually, failure, TIMEOUT } from "./support.js";
+import { clocks, eventually, failure, TIMEOUT } from "./support.js";
 
 const DEFAULT_KEEPALIVE = { keepaliveTimeoutMs: undefined };
 
@@ -16,7 +16,7 @@ function skip(t: TestContext, clock: { now(): number }): void {
 }
 
 describe("pauses", TIMEOUT, () => {
-  for (const [name, clock] of Object.entries({ wall: Date, monotonic: performance })) {
+  for (const [name, clock] of Object.entries({ wall: clocks.wallClock, monotonic: clocks.performance })) {
     test(`after a pause on the ${name} clock, a write finds a closed stream and reconnects`, async (t) => {
       const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
       const client = await connect(t, [east, west]);
@@ -32,7 +32,7 @@ describe("pauses", TIMEOUT, () => {
     const east = await startNode(t, "east-1");
     const client = await connect(t, [east, await startNode(t, "west-1")]);
     east.breaksAtPing = true;
-    skip(t, Date);
+    skip(t, clocks.wallClock);
     // This read is not hedged, so its route does not depend on the speed of the machine.
     await client.overlap("k", "a", "b");
     assert.deepEqual(
@@ -47,7 +47,7 @@ describe("pauses", TIMEOUT, () => {
     const before = node.pings;
     const pings = new Set<number>();
     node.handle = (it) => (pings.add(node.pings - before), it.succeed());
-    skip(t, Date);
+    skip(t, clocks.wallClock);
     await Promise.all(Array.from({ length: 20 }, () => client.increment("k", "a", 1)));
     // A ping from before the pause may have been in flight.
     assert.ok(
@@ -60,7 +60,7 @@ describe("pauses", TIMEOUT, () => {
     const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
     const [client, alone] = [await connect(t, [east, west]), await connect(t, [east])];
     east.answersPings = false;
-    skip(t, Date);
+    skip(t, clocks.wallClock);
     const waiting = failure(alone.increment("k", "a", 1, { deadlineMs: 2000 }), {
       reason: "UNREACHABLE",
       applied: "no",

@@ -10,7 +10,7 @@ import type { Client, Lock } from "hansa-client";
 
 import { Applied, BatchRowSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, hang, oneNode, received, script, startNode, type FakeNode, type Request } from "./fake.js";
-import { eventually, failure, TIMEOUT } from "./support.js";
+import { clocks, eventually, failure, TIMEOUT } from "./support.js";
 
 /** Returns a node at which every read finds nothing, and is not recorded. */
 async function freeNode(t: TestContext): Promise<[Client, FakeNode]> {
@@ -34,9 +34,9 @@ describe("locks", TIMEOUT, () => {
 
   /** Returns a function that advances the SDK's clock, as a pause of the process would. */
   function clock(t: TestContext): (leases: number) => void {
-    const now = performance.now.bind(performance);
+    const now = clocks.performance.now;
     let aheadMs = 0;
-    t.mock.method(performance, "now", () => now() + aheadMs);
+    t.mock.method(clocks.performance, "now", () => now() + aheadMs);
     return (leases) => (aheadMs += leases * leaseMs);
   }
 

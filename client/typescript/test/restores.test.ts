@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 
 import { oneNode, script, type Request } from "./fake.js";
-import { eventually, failure, TIMEOUT } from "./support.js";
+import { clocks, eventually, failure, TIMEOUT } from "./support.js";
 
 describe("restores", TIMEOUT, () => {
   test("a client moves only to a cluster that was restored from its own", async (t) => {
@@ -48,8 +48,8 @@ describe("restores", TIMEOUT, () => {
     await failure(watch.next(), { reason: "CURSOR_INVALID", kind: "invalid" });
 
     await failure(watch.next(), { reason: "WRONG_ENDPOINT", kind: "unavailable" });
-    const now = performance.now.bind(performance);
-    t.mock.method(performance, "now", () => now() + 15 * 60_000);
+    const now = clocks.performance.now;
+    t.mock.method(clocks.performance, "now", () => now() + 15 * 60_000);
     await failure(watch.next(), { reason: "CURSOR_INVALID", kind: "invalid" });
   });
 });

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test, type TestContext } from "node:test";
 
 import { connect, startNode } from "./fake.js";
-import { TIMEOUT } from "./support.js";
+import { clocks, TIMEOUT } from "./support.js";
 
 /** Starts two nodes, of which `east-1` is behind. The cursors count the pages. */
 async function start(t: TestContext, level: "eventual" | "stable") {
@@ -21,9 +21,9 @@ async function start(t: TestContext, level: "eventual" | "stable") {
   }
   const client = await connect(t, [east, west]);
   const stream = client.changes("k", { level });
-  const now = performance.now.bind(performance);
+  const now = clocks.performance.now;
   let skippedMs = 0;
-  t.mock.method(performance, "now", () => now() + skippedMs);
+  t.mock.method(clocks.performance, "now", () => now() + skippedMs);
   /** Lets some seconds pass, and returns the node and the cursor of each of the next two pages. */
   const pagesAfter = async (seconds: number) => {
     skippedMs += seconds * 1000;

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { HansaError } from "hansa-client";
@@ -6,6 +7,13 @@ import { HansaError } from "hansa-client";
 /** Time limits that only a hang exceeds, even on a heavily loaded machine. */
 export const PATIENT = { deadlineMs: 30_000, connectTimeoutMs: 30_000, keepaliveTimeoutMs: 30_000 };
 export const TIMEOUT = { timeout: 180_000 };
+
+type Clock = { now(): number };
+/** The SDK's own clocks, which a test must mock to simulate a pause. */
+export const clocks = createRequire(createRequire(import.meta.url).resolve("hansa-client"))("./clock.js") as {
+  performance: Clock;
+  wallClock: Clock;
+};
 
 /** Repeats a check until it does not throw. After the time limit, fails with the check's last error. */
 export async function eventually<T>(check: () => T | Promise<T>, limitMs = 60_000): Promise<T> {
