@@ -6,6 +6,7 @@ inputs:
     types:
       - hansa.v1.Kv.Pipe
       - hansa.v1.Admin.Topology
+      - hansa.v1.Admin.ChangeKeyspaces
 plugins:
   - local: protoc-gen-es
     out: src/generated

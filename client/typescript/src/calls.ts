@@ -4,7 +4,7 @@ import { amend, HansaError, invalid, type Origin } from "./errors.js";
 import { checkOptions, SHAPES, warnOnce, type Shape, type ShapeName } from "./options.js";
 
 /** The calls whose first argument is not a keyspace. */
-const WITHOUT_KEYSPACE = /^(connect|export|consumers|\w+Consumer)$/;
+const WITHOUT_KEYSPACE = /^(connect|export|consumers|\w+Consumer|\w+Keyspaces)$/;
 
 type Method<This, Args extends unknown[], Result> = (this: This, ...args: Args) => Result;
 
@@ -110,7 +110,7 @@ const ARGUMENTS = new Map([
 
 /** The request fields that a node's advice mentions. */
 const ADVISED =
-  /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag|start_after|map_field|order_unencrypted|require_(json|types)|keep_ttl)$/;
+  /^((key|sort)_prefix|page_(size|token)|ack_regions|(ttl|max_staleness)_ms|without_parts|expect_etag|start_after|map_field|order_unencrypted|require_(json|types)|keep_ttl|default_level)$/;
 
 /** Replaces the request fields that a node names with the arguments from which they came. */
 function respell({ description, field = "" }: HansaError, { call, keyspace }: Origin): string {

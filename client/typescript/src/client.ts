@@ -10,6 +10,7 @@ import { execute, type Plan } from "./execute.js";
 import type { ConsumersRequestSchema, IndexesRequestSchema } from "./generated/hansa/v1/kv_pb.js";
 import * as indexes from "./indexes.js";
 import { serializable } from "./json.js";
+import * as keyspaces from "./keyspaces.js";
 import { Lock, type LockOptions } from "./lock.js";
 import { callOptions, Operations } from "./operations.js";
 import { checkOptions } from "./options.js";
@@ -281,6 +282,41 @@ export class Client extends Operations {
   @asyncCall
   async dropIndex(keyspace: string, name: string, options: CallOptions = {}): Promise<boolean> {
     return this.#changeIndex(keyspace, name, { case: "drop", value: true }, options);
+  }
+
+  /**
+   * Creates the keyspaces that do not exist yet, all or none. Many instances can make this call at every startup. It fails with
+   * `CHANGE_REFUSED` if a keyspace exists with other settings. Creating a dropped keyspace restores its data.
+   *
+   * Every change of keyspaces is safe to repeat. Unless you set `deadlineMs`, it can exceed the client's deadline by 30 s.
+   */
+  @asyncCall
+  async createKeyspaces(specs: readonly keyspaces.KeyspaceSpec[], options: CallOptions = {}): Promise<void> {
+    await keyspaces.change(this.#router, { create: wire.list(specs, "specs").map(keyspaces.definition) }, options);
+  }
+
+  /** Lists the keyspaces that the nearest node knows. */
+  @asyncCall
+  async listKeyspaces(options: CallOptions = {}): Promise<keyspaces.KeyspaceInfo[]> {
+    return (await keyspaces.topology(this.#router, options)).keyspaces.map(keyspaces.info);
+  }
+
+  /** Sets the default time to live for new writes. `null` removes it, which only a register keyspace allows. */
+  @asyncCall
+  async setKeyspaceTtl(keyspace: string, ttlMs: number | null, options: CallOptions = {}): Promise<void> {
+    await keyspaces.change(this.#router, { setTtl: [{ name: keyspace, ttlMs: keyspaces.newTtl(ttlMs) }] }, options);
+  }
+
+  /** Drops keyspaces, and ignores names that do not exist. The cluster keeps their data for 24 hours. */
+  @asyncCall
+  async dropKeyspaces(names: readonly string[], options: CallOptions = {}): Promise<void> {
+    await keyspaces.change(this.#router, { drop: keyspaces.names(names, "names") }, options);
+  }
+
+  /** Deletes keyspaces, dropped or not, with their data at once. This cannot be undone. Ignores names that do not exist. */
+  @asyncCall
+  async purgeKeyspaces(names: readonly string[], options: CallOptions = {}): Promise<void> {
+    await keyspaces.change(this.#router, { purge: keyspaces.names(names, "names") }, options);
   }
 
   async #changeConsumer(value: MessageInitShape<typeof ConsumersRequestSchema>, options: CallOptions): Promise<void> {

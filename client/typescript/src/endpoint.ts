@@ -3,16 +3,26 @@
 // Connecting and health tracking run in the background. A call only waits for their results, so a short deadline or a
 // cancellation cannot hide a failure.
 
-import { fromBinary } from "@bufbuild/protobuf";
+import {
+  create,
+  fromBinary,
+  toBinary,
+  type DescMessage,
+  type DescMethodUnary,
+  type MessageInitShape,
+  type MessageShape,
+} from "@bufbuild/protobuf";
 
 import { performance } from "./clock.js";
+import { Code } from "./connection.js";
 import type { Address, Dialer } from "./dial.js";
-import { describe, HansaError, invalid, unreachable } from "./errors.js";
-import { TopologyReplySchema, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
+import { describe, invalid, unreachable } from "./errors.js";
+import { Admin, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { SILENT_AFTER_MS } from "./liveness.js";
 import { Pipe, type PipeObserver } from "./pipe.js";
 import type { Lane } from "./request-ids.js";
 import { ignore, Interrupted, jitter, Scope } from "./scope.js";
+import { statusError } from "./status.js";
 import * as wire from "./wire.js";
 import { WriteHealth, type WriteClass } from "./write-health.js";
 
@@ -148,19 +158,42 @@ export class Endpoint {
     return true;
   }
 
+  /** Requests the topology. A node that has connected gets the connect timeout to answer. */
   async topology(parent: Scope): Promise<TopologyReply> {
-    if (this.#pipe?.isOpen && !this.#pipe.acceptsCalls) this.retire(this.#pipe);
-    const pipe = await parent.wait(this.connect());
+    await parent.wait(this.connect());
     const scope = new Scope(parent, { timeoutMs: this.shared.connectTimeoutMs });
     try {
-      const metadata = await scope.wait(this.shared.dialer.metadata());
-      return fromBinary(TopologyReplySchema, await pipe.unary("Admin/Topology", wire.EMPTY, metadata, scope));
+      return await this.admin(Admin.method.topology, {}, scope);
     } catch (error) {
-      if (error instanceof HansaError && error.reason === "UNAUTHENTICATED") this.reauthenticate(pipe);
-      throw error;
+      throw error instanceof Interrupted && !parent.ended ? unreachable(`${this.url}: no reply in time`) : error;
     } finally {
       scope.end();
     }
+  }
+
+  /** Calls a method of the `Admin` service. A call that changes something passes `sending`, which runs before it is sent. */
+  async admin<Input extends DescMessage, Output extends DescMessage>(
+    { name, input, output }: DescMethodUnary<Input, Output>,
+    request: MessageInitShape<Input>,
+    scope: Scope,
+    sending?: () => void,
+  ): Promise<MessageShape<Output>> {
+    if (this.#pipe?.isOpen && !this.#pipe.acceptsCalls) this.retire(this.#pipe);
+    const pipe = await scope.wait(this.connect());
+    const metadata = await scope.wait(this.shared.dialer.metadata());
+    scope.throwIfEnded();
+    if (!pipe.acceptsCalls) throw unreachable(`${this.url}: the connection broke`);
+    sending?.();
+    const { reply, status } = await pipe.unary(
+      `Admin/${name}`,
+      toBinary(input, create(input, request)),
+      metadata,
+      scope,
+    );
+    if (status.code === Code.OK && reply) return fromBinary(output, reply);
+    const error = statusError(status, sending !== undefined);
+    if (error.reason === "UNAUTHENTICATED") this.reauthenticate(pipe);
+    throw error;
   }
 
   async #open(): Promise<Pipe> {

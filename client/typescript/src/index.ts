@@ -1,7 +1,7 @@
 // The Hansa SDK for Node.js. Reading order:
 //
-// 1. client.ts, operations.ts, session.ts, batch.ts, changes.ts, consumer.ts, indexes.ts, lock.ts, transact.ts and
-//    transaction.ts are the public API. calls.ts and options.ts check its arguments. worker.ts and acks.ts serve
+// 1. client.ts, operations.ts, session.ts, batch.ts, changes.ts, consumer.ts, indexes.ts, keyspaces.ts, lock.ts, transact.ts
+//    and transaction.ts are the public API. calls.ts and options.ts check its arguments. worker.ts and acks.ts serve
 //    consumer.ts.
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
@@ -25,6 +25,7 @@ export type {
   RunOptions,
 } from "./consumer.js";
 export type { IndexField, IndexInfo, IndexNode, IndexSpec, IndexVerification } from "./indexes.js";
+export type { KeyspaceInfo, KeyspaceSpec, KeyspaceType } from "./keyspaces.js";
 export type { Lock, LockOptions } from "./lock.js";
 export type { Operations } from "./operations.js";
 export type { Pages } from "./pages.js";

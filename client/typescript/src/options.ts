@@ -274,6 +274,15 @@ export const SHAPES = {
   listIndexes: { at: 1, ...MANAGE_INDEX },
   verifyIndex: { at: 2, ...MANAGE_INDEX },
   dropIndex: { at: 2, ...MANAGE_INDEX },
+  createKeyspaces: {
+    at: 1,
+    has: CALL,
+    advice: every([...TTL, "level"], "set `ttlMs` or `defaultLevel` in each keyspace"),
+  },
+  listKeyspaces: { at: 0, has: CALL, harmless: OF_WRITES, advice: every(["keyspace", "prefix"], "filter the result") },
+  setKeyspaceTtl: { at: 2, has: CALL, advice: { ttlMs: "pass it as the second argument" } },
+  dropKeyspaces: { ...NO_ROWS, at: 1, has: CALL },
+  purgeKeyspaces: { ...NO_ROWS, at: 1, has: CALL },
   export: { ...NO_ROWS, at: 0, has: ["ahead"] },
 
   "the consumer's spec": {
@@ -417,7 +426,7 @@ export function checkOptions(name: ShapeName, options: unknown): void {
   }
 }
 
-/** The objects of batch writes, transactions and indexes, in which every unknown property is an error. */
+/** The objects of batch writes, transactions, indexes and keyspaces, in which every unknown property is an error. */
 const EXACT = {
   "an item": [
     ...["keyspace", "key", ...ROW, "ifFound", "ifAbsent", "ifEtag", "ifValue", "ifAtLeast"],
@@ -441,6 +450,7 @@ const EXACT = {
     "requireTypes",
     "orderUnencrypted",
   ],
+  "a keyspace": ["name", "type", "ttlMs", "defaultLevel", "mixing", "quorum", "regions", "replicas", "shards"],
   "an index field": ["source", "type"],
   "`startAfter`": ["key", "sort", "order"],
 };

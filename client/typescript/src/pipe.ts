@@ -1,12 +1,11 @@
 // One connection to a node, with its `Kv.Pipe` stream: many requests at once, and replies in any order.
 
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { BinaryReader, WireType } from "@bufbuild/protobuf/wire";
 
 import { performance } from "./clock.js";
 import { Code, Connection, MESSAGE_BYTES_MAX, type Call, type Metadata, type Status } from "./connection.js";
 import type { Address, Dialer } from "./dial.js";
-import { describe, HansaError, invalid, kindOf, unreachable } from "./errors.js";
+import { describe, HansaError, invalid, unreachable } from "./errors.js";
 import { PipeReplySchema, PipeRequestSchema, type Hello, type PipeReply } from "./generated/hansa/v1/kv_pb.js";
 import { Instant, Liveness } from "./liveness.js";
 import { FailedAttempt } from "./retry.js";
@@ -198,19 +197,17 @@ export class Pipe {
     return this.isOpen && this.#connection.acceptsCalls;
   }
 
-  /** Makes a call outside the stream, and returns the encoded reply. */
-  async unary(method: string, request: Uint8Array, metadata: Metadata, scope: Scope): Promise<Uint8Array> {
-    scope.throwIfEnded();
-    if (!this.acceptsCalls) throw unreachable("the connection broke");
+  /** Makes a call outside the stream. Requires `acceptsCalls`. */
+  async unary(method: string, request: Uint8Array, metadata: Metadata, scope: Scope) {
     this.#users += 1;
     let call: Call | undefined;
     try {
       return await scope.wait(
-        new Promise<Uint8Array>((resolve, reject) => {
+        new Promise<{ reply?: Uint8Array; status: Status }>((resolve) => {
           let reply: Uint8Array | undefined;
           call = this.#connection.call(method, metadata, {
             message: (data) => void (reply = data),
-            ended: (status) => (status.code === Code.OK && reply ? resolve(reply) : reject(statusError(status))),
+            ended: (status) => resolve({ reply, status }),
           });
           call.write(request);
           call.finish();
@@ -305,29 +302,4 @@ function encode(id: bigint, body: wire.RequestBody): Uint8Array {
     why = `the request was not sent: ${describe(error)}`;
   }
   throw new FailedAttempt("permanent", invalid(why));
-}
-
-/** Converts the status of a unary call. A node puts the reason in `google.rpc.Status.details[].value.reason`. */
-function statusError({ code, message, details }: Status): HansaError {
-  const text = (data: Uint8Array[]) => Buffer.concat(data).toString();
-  try {
-    const info = fields(details ?? wire.EMPTY, 3).filter((it) => text(fields(it, 1)).endsWith(".ErrorInfo"));
-    const reason = text(info.flatMap((it) => fields(it, 2)).flatMap((it) => fields(it, 1)));
-    if (reason) return new HansaError({ kind: kindOf(code, "no"), applied: "no", reason, description: message });
-  } catch {
-    // Malformed details do not come from a node.
-  }
-  return unreachable(message);
-}
-
-/** Returns the values of one length-delimited field of a protobuf message. */
-function fields(message: Uint8Array, wanted: number): Uint8Array[] {
-  const reader = new BinaryReader(message);
-  const values = [];
-  while (reader.pos < reader.len) {
-    const [number, type] = reader.tag();
-    if (number === wanted && type === WireType.LengthDelimited) values.push(reader.bytes());
-    else reader.skip(type, number);
-  }
-  return values;
 }

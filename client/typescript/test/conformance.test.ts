@@ -341,6 +341,18 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       const spec = args.options<hansa.IndexSpec>("match", "order", "key_prefix", "map_field", "unique");
       return { changed: await client.createIndex(keyspace(), args.get("name"), spec) };
     }
+    case "create_keyspaces":
+      return client.createKeyspaces(
+        args.get<Fields[]>("keyspaces").map((it) => new Arguments(it).options(...Object.keys(it))),
+      );
+    case "list_keyspaces":
+      return { keyspaces: await client.listKeyspaces() };
+    case "set_keyspace_ttl":
+      return client.setKeyspaceTtl(args.get("name"), args.get("ttl_ms"));
+    case "drop_keyspaces":
+      return client.dropKeyspaces(args.get("names"));
+    case "purge_keyspaces":
+      return client.purgeKeyspaces(args.get("names"));
     case "list_indexes":
       return { indexes: (await client.listIndexes(keyspace())).map((it) => ({ ...it, ...it.spec })) };
     case "verify_index": {

@@ -88,9 +88,14 @@ export class FakeNode {
     });
     const topology: grpc.handleUnaryCall<Buffer, Uint8Array> = (_, reply) =>
       reply(null, toBinary(TopologyReplySchema, create(TopologyReplySchema, this.topology)));
-    const copy = (data: Uint8Array) => Buffer.from(data);
     this.#server.register("/hansa.v1.Admin/Topology", topology, copy, copy, "unary");
     this.#server.register("/hansa.v1.Kv/Pipe", (stream: Stream) => this.#serve(stream), copy, copy, "bidi");
+  }
+
+  /** Serves `Admin.ChangeKeyspaces`, which the node otherwise lacks, as version 0.4.0 does. */
+  onChangeKeyspaces(handle: (reply: grpc.sendUnaryData<Buffer>) => void): void {
+    const serve: grpc.handleUnaryCall<Buffer, Buffer> = (_, reply) => handle(reply);
+    this.#server.register("/hansa.v1.Admin/ChangeKeyspaces", serve, copy, copy, "unary");
   }
 
   stop(): void {
@@ -117,6 +122,10 @@ export class FakeNode {
       this.handle(request);
     });
   }
+}
+
+function copy(data: Uint8Array): Buffer {
+  return Buffer.from(data);
 }
 
 function send(stream: Stream, id: bigint, body: Reply): void {

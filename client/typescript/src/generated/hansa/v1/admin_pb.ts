@@ -12,7 +12,178 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hansa/v1/admin.proto.
  */
 export const file_hansa_v1_admin: GenFile = /*@__PURE__*/
-  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiEQoPVG9wb2xvZ3lSZXF1ZXN0Ip8DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCSI2Cg9Ecm9wcGVkS2V5c3BhY2USDAoEbmFtZRgBIAEoCRIVCg1rZXB0X3VudGlsX21zGAIgASgEIo4BCgxUb3BvbG9neU1vdmUSDQoFc3RhZ2UYASABKAkSDwoHYXdhaXRlZBgCIAMoCRITCgtzaGFyZHNfbGVmdBgDIAEoBBIPCgdsZWF2aW5nGAQgAygJEhAKCGdpdmVuX3VwGAUgAygJEhAKCG1heF9yYXRlGAYgASgEEhQKDGJ5dGVzX2NvcGllZBgHIAEoBCJOCgpSZWdpb25JbmZvEgwKBG5hbWUYASABKAkSIQoFbm9kZXMYAiADKAsyEi5oYW5zYS52MS5Ob2RlSW5mbxIPCgd3aXRuZXNzGAMgASgIIlQKCE5vZGVJbmZvEgwKBG5hbWUYASABKAkSFAoMcGVlcl9hZGRyZXNzGAIgASgJEhYKDmNsaWVudF9hZGRyZXNzGAMgASgJEgwKBHpvbmUYBCABKAki6AIKDEtleXNwYWNlSW5mbxIMCgRuYW1lGAEgASgJEgwKBHR5cGUYAiABKAkSDwoHcmVnaW9ucxgDIAMoCRIQCghyZXBsaWNhcxgEIAEoDRIOCgZzaGFyZHMYBSABKA0SFQoNZGVmYXVsdF9sZXZlbBgGIAEoCRIOCgZtaXhpbmcYByABKAkSDgoGdHRsX21zGAggASgEEhYKDnRvcG9sb2d5X2xldmVsGAkgASgJEhIKCnJlc3RyaWN0ZWQYCiABKAgSDwoHcGFydF9vZhgLIAEoCRIOCgZwcmVmaXgYDCABKAkSFAoMZW5jcnlwdGVkX2J5GA0gASgJEhEKCXJlYWRfb25seRgOIAMoCRIQCghyZWdpb25hbBgPIAEoCBIqCgdyZXN0b3JlGBAgASgLMhkuaGFuc2EudjEuS2V5c3BhY2VSZXN0b3JlEhMKBm51bWJlchgaIAEoDUgAiAEBQgkKB19udW1iZXIioQEKD0tleXNwYWNlUmVzdG9yZRIKCgJpZBgBIAEoBhIPCgdjbHVzdGVyGAIgASgJEhAKCGtleXNwYWNlGAMgASgJEg0KBXRvX21zGAQgASgEEhMKC2ZpbmlzaGVkX21zGAUgASgEEikKB2VhcmxpZXIYBiADKAsyGC5oYW5zYS52MS5FYXJsaWVyUmVzdG9yZRIQCghpc19tZXJnZRgHIAEoCCJXCg5FYXJsaWVyUmVzdG9yZRIPCgdjbHVzdGVyGAEgASgJEhAKCGtleXNwYWNlGAIgASgJEg0KBXRvX21zGAMgASgEEhMKC2ZpbmlzaGVkX21zGAQgASgEMkcKBUFkbWluEj4KCFRvcG9sb2d5EhkuaGFuc2EudjEuVG9wb2xvZ3lSZXF1ZXN0GhcuaGFuc2EudjEuVG9wb2xvZ3lSZXBseUIcCghoYW5zYS52MVoQaGFuc2EvdjE7aGFuc2F2MWIGcHJvdG8z");
+  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiiwEKFkNoYW5nZUtleXNwYWNlc1JlcXVlc3QSLAoGY3JlYXRlGAEgAygLMhwuaGFuc2EudjEuS2V5c3BhY2VEZWZpbml0aW9uEgwKBGRyb3AYAiADKAkSDQoFcHVyZ2UYAyADKAkSJgoHc2V0X3R0bBgEIAMoCzIVLmhhbnNhLnYxLktleXNwYWNlVHRsIqoBChJLZXlzcGFjZURlZmluaXRpb24SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg4KBnR0bF9tcxgDIAEoBBIVCg1kZWZhdWx0X2xldmVsGAQgASgJEg4KBm1peGluZxgFIAEoCRIOCgZxdW9ydW0YBiABKAkSDwoHcmVnaW9ucxgHIAMoCRIQCghyZXBsaWNhcxgIIAEoDRIOCgZzaGFyZHMYCSABKA0iKwoLS2V5c3BhY2VUdGwSDAoEbmFtZRgBIAEoCRIOCgZ0dGxfbXMYAiABKAQiJQoUQ2hhbmdlS2V5c3BhY2VzUmVwbHkSDQoFZXBvY2gYASABKAQiEQoPVG9wb2xvZ3lSZXF1ZXN0Ir4DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCRIdChVhcHBsaWNhdGlvbl9rZXlzcGFjZXMYDyADKAkiNgoPRHJvcHBlZEtleXNwYWNlEgwKBG5hbWUYASABKAkSFQoNa2VwdF91bnRpbF9tcxgCIAEoBCKOAQoMVG9wb2xvZ3lNb3ZlEg0KBXN0YWdlGAEgASgJEg8KB2F3YWl0ZWQYAiADKAkSEwoLc2hhcmRzX2xlZnQYAyABKAQSDwoHbGVhdmluZxgEIAMoCRIQCghnaXZlbl91cBgFIAMoCRIQCghtYXhfcmF0ZRgGIAEoBBIUCgxieXRlc19jb3BpZWQYByABKAQiTgoKUmVnaW9uSW5mbxIMCgRuYW1lGAEgASgJEiEKBW5vZGVzGAIgAygLMhIuaGFuc2EudjEuTm9kZUluZm8SDwoHd2l0bmVzcxgDIAEoCCJUCghOb2RlSW5mbxIMCgRuYW1lGAEgASgJEhQKDHBlZXJfYWRkcmVzcxgCIAEoCRIWCg5jbGllbnRfYWRkcmVzcxgDIAEoCRIMCgR6b25lGAQgASgJIugCCgxLZXlzcGFjZUluZm8SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg8KB3JlZ2lvbnMYAyADKAkSEAoIcmVwbGljYXMYBCABKA0SDgoGc2hhcmRzGAUgASgNEhUKDWRlZmF1bHRfbGV2ZWwYBiABKAkSDgoGbWl4aW5nGAcgASgJEg4KBnR0bF9tcxgIIAEoBBIWCg50b3BvbG9neV9sZXZlbBgJIAEoCRISCgpyZXN0cmljdGVkGAogASgIEg8KB3BhcnRfb2YYCyABKAkSDgoGcHJlZml4GAwgASgJEhQKDGVuY3J5cHRlZF9ieRgNIAEoCRIRCglyZWFkX29ubHkYDiADKAkSEAoIcmVnaW9uYWwYDyABKAgSKgoHcmVzdG9yZRgQIAEoCzIZLmhhbnNhLnYxLktleXNwYWNlUmVzdG9yZRITCgZudW1iZXIYGiABKA1IAIgBAUIJCgdfbnVtYmVyIqEBCg9LZXlzcGFjZVJlc3RvcmUSCgoCaWQYASABKAYSDwoHY2x1c3RlchgCIAEoCRIQCghrZXlzcGFjZRgDIAEoCRINCgV0b19tcxgEIAEoBBITCgtmaW5pc2hlZF9tcxgFIAEoBBIpCgdlYXJsaWVyGAYgAygLMhguaGFuc2EudjEuRWFybGllclJlc3RvcmUSEAoIaXNfbWVyZ2UYByABKAgiVwoORWFybGllclJlc3RvcmUSDwoHY2x1c3RlchgBIAEoCRIQCghrZXlzcGFjZRgCIAEoCRINCgV0b19tcxgDIAEoBBITCgtmaW5pc2hlZF9tcxgEIAEoBDKcAQoFQWRtaW4SPgoIVG9wb2xvZ3kSGS5oYW5zYS52MS5Ub3BvbG9neVJlcXVlc3QaFy5oYW5zYS52MS5Ub3BvbG9neVJlcGx5ElMKD0NoYW5nZUtleXNwYWNlcxIgLmhhbnNhLnYxLkNoYW5nZUtleXNwYWNlc1JlcXVlc3QaHi5oYW5zYS52MS5DaGFuZ2VLZXlzcGFjZXNSZXBseUIcCghoYW5zYS52MVoQaGFuc2EvdjE7aGFuc2F2MWIGcHJvdG8z");
+
+/**
+ * Changes to keyspaces. Each name may appear only once in the whole request. An empty request changes nothing.
+ *
+ * @generated from message hansa.v1.ChangeKeyspacesRequest
+ */
+export type ChangeKeyspacesRequest = Message<"hansa.v1.ChangeKeyspacesRequest"> & {
+  /**
+   * The keyspaces to create unless they exist. Creating a dropped keyspace that is not purged yet restores its data.
+   * A topology file that does not list a keyspace created in this way does not drop it.
+   *
+   * @generated from field: repeated hansa.v1.KeyspaceDefinition create = 1;
+   */
+  create: KeyspaceDefinition[];
+
+  /**
+   * The keyspaces to drop. Their data is kept for 24 hours. Names that do not exist are ignored.
+   *
+   * @generated from field: repeated string drop = 2;
+   */
+  drop: string[];
+
+  /**
+   * The keyspaces, dropped or not, to delete with their data at once. Names that do not exist are ignored.
+   *
+   * @generated from field: repeated string purge = 3;
+   */
+  purge: string[];
+
+  /**
+   * The keyspaces whose TTL changes. The TTL applies to new writes.
+   *
+   * @generated from field: repeated hansa.v1.KeyspaceTtl set_ttl = 4;
+   */
+  setTtl: KeyspaceTtl[];
+};
+
+/**
+ * Describes the message hansa.v1.ChangeKeyspacesRequest.
+ * Use `create(ChangeKeyspacesRequestSchema)` to create a new message.
+ */
+export const ChangeKeyspacesRequestSchema: GenMessage<ChangeKeyspacesRequest> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_admin, 0);
+
+/**
+ * The settings of a keyspace, as in a topology file. `name` and `type` are required. Any other field that is empty or 0
+ * has its default in a new keyspace, and is not compared with an existing keyspace.
+ *
+ * @generated from message hansa.v1.KeyspaceDefinition
+ */
+export type KeyspaceDefinition = Message<"hansa.v1.KeyspaceDefinition"> & {
+  /**
+   * 1 to 64 characters from a-z, 0-9, `-`, `_` and `.`, starting with a letter or digit.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * `register`, `counter`, `quota`, `set`, `distinct`, `multi`, `map` or `bundle`.
+   *
+   * @generated from field: string type = 2;
+   */
+  type: string;
+
+  /**
+   * The default time to live in milliseconds, from 1 s to 3650 days. By default, values do not expire.
+   *
+   * @generated from field: uint64 ttl_ms = 3;
+   */
+  ttlMs: bigint;
+
+  /**
+   * `eventual`, `session` or `strong`. The default is `eventual`, or `strong` for a `bundle` or `strong_only` keyspace
+   * with a global quorum.
+   *
+   * @generated from field: string default_level = 4;
+   */
+  defaultLevel: string;
+
+  /**
+   * `strong_wins` (the default) or `strong_only`.
+   *
+   * @generated from field: string mixing = 5;
+   */
+  mixing: string;
+
+  /**
+   * `global` (the default), or `region` for a keyspace that offers level regional in place of level strong.
+   *
+   * @generated from field: string quorum = 6;
+   */
+  quorum: string;
+
+  /**
+   * The regions that store the keyspace, in any order. The default is all regions.
+   *
+   * @generated from field: repeated string regions = 7;
+   */
+  regions: string[];
+
+  /**
+   * The number of replicas of each shard in each region. The default is 1.
+   *
+   * @generated from field: uint32 replicas = 8;
+   */
+  replicas: number;
+
+  /**
+   * The number of shards. The default is 64.
+   *
+   * @generated from field: uint32 shards = 9;
+   */
+  shards: number;
+};
+
+/**
+ * Describes the message hansa.v1.KeyspaceDefinition.
+ * Use `create(KeyspaceDefinitionSchema)` to create a new message.
+ */
+export const KeyspaceDefinitionSchema: GenMessage<KeyspaceDefinition> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_admin, 1);
+
+/**
+ * The new default time to live of a keyspace.
+ *
+ * @generated from message hansa.v1.KeyspaceTtl
+ */
+export type KeyspaceTtl = Message<"hansa.v1.KeyspaceTtl"> & {
+  /**
+   * The name of the keyspace.
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * In milliseconds, from 1 s to 3650 days. 0 removes the TTL, which only a keyspace of type `register` allows.
+   *
+   * @generated from field: uint64 ttl_ms = 2;
+   */
+  ttlMs: bigint;
+};
+
+/**
+ * Describes the message hansa.v1.KeyspaceTtl.
+ * Use `create(KeyspaceTtlSchema)` to create a new message.
+ */
+export const KeyspaceTtlSchema: GenMessage<KeyspaceTtl> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_admin, 2);
+
+/**
+ * The reply to a successful ChangeKeyspaces.
+ *
+ * @generated from message hansa.v1.ChangeKeyspacesReply
+ */
+export type ChangeKeyspacesReply = Message<"hansa.v1.ChangeKeyspacesReply"> & {
+  /**
+   * A topology epoch that includes the changes.
+   *
+   * @generated from field: uint64 epoch = 1;
+   */
+  epoch: bigint;
+};
+
+/**
+ * Describes the message hansa.v1.ChangeKeyspacesReply.
+ * Use `create(ChangeKeyspacesReplySchema)` to create a new message.
+ */
+export const ChangeKeyspacesReplySchema: GenMessage<ChangeKeyspacesReply> = /*@__PURE__*/
+  messageDesc(file_hansa_v1_admin, 3);
 
 /**
  * A request for the topology.
@@ -27,7 +198,7 @@ export type TopologyRequest = Message<"hansa.v1.TopologyRequest"> & {
  * Use `create(TopologyRequestSchema)` to create a new message.
  */
 export const TopologyRequestSchema: GenMessage<TopologyRequest> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 0);
+  messageDesc(file_hansa_v1_admin, 4);
 
 /**
  * The cluster's topology, as known to this node.
@@ -135,6 +306,13 @@ export type TopologyReply = Message<"hansa.v1.TopologyReply"> & {
    * @generated from field: repeated string table_keyspaces = 14;
    */
   tableKeyspaces: string[];
+
+  /**
+   * The keyspaces that ChangeKeyspaces has created. A topology file need not list them.
+   *
+   * @generated from field: repeated string application_keyspaces = 15;
+   */
+  applicationKeyspaces: string[];
 };
 
 /**
@@ -142,7 +320,7 @@ export type TopologyReply = Message<"hansa.v1.TopologyReply"> & {
  * Use `create(TopologyReplySchema)` to create a new message.
  */
 export const TopologyReplySchema: GenMessage<TopologyReply> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 1);
+  messageDesc(file_hansa_v1_admin, 5);
 
 /**
  * A dropped keyspace that can still be restored.
@@ -168,7 +346,7 @@ export type DroppedKeyspace = Message<"hansa.v1.DroppedKeyspace"> & {
  * Use `create(DroppedKeyspaceSchema)` to create a new message.
  */
 export const DroppedKeyspaceSchema: GenMessage<DroppedKeyspace> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 2);
+  messageDesc(file_hansa_v1_admin, 6);
 
 /**
  * The progress of rebalancing after a topology change, as seen by one node.
@@ -232,7 +410,7 @@ export type TopologyMove = Message<"hansa.v1.TopologyMove"> & {
  * Use `create(TopologyMoveSchema)` to create a new message.
  */
 export const TopologyMoveSchema: GenMessage<TopologyMove> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 3);
+  messageDesc(file_hansa_v1_admin, 7);
 
 /**
  * A region in the topology.
@@ -265,7 +443,7 @@ export type RegionInfo = Message<"hansa.v1.RegionInfo"> & {
  * Use `create(RegionInfoSchema)` to create a new message.
  */
 export const RegionInfoSchema: GenMessage<RegionInfo> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 4);
+  messageDesc(file_hansa_v1_admin, 8);
 
 /**
  * A node in the topology.
@@ -305,7 +483,7 @@ export type NodeInfo = Message<"hansa.v1.NodeInfo"> & {
  * Use `create(NodeInfoSchema)` to create a new message.
  */
 export const NodeInfoSchema: GenMessage<NodeInfo> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 5);
+  messageDesc(file_hansa_v1_admin, 9);
 
 /**
  * A keyspace in the topology.
@@ -439,7 +617,7 @@ export type KeyspaceInfo = Message<"hansa.v1.KeyspaceInfo"> & {
  * Use `create(KeyspaceInfoSchema)` to create a new message.
  */
 export const KeyspaceInfoSchema: GenMessage<KeyspaceInfo> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 6);
+  messageDesc(file_hansa_v1_admin, 10);
 
 /**
  * The restore of a keyspace from its predecessor, which is a keyspace of another cluster or a lost keyspace of this one. It
@@ -504,7 +682,7 @@ export type KeyspaceRestore = Message<"hansa.v1.KeyspaceRestore"> & {
  * Use `create(KeyspaceRestoreSchema)` to create a new message.
  */
 export const KeyspaceRestoreSchema: GenMessage<KeyspaceRestore> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 7);
+  messageDesc(file_hansa_v1_admin, 11);
 
 /**
  * A restore that a predecessor had gone through when its backup was made.
@@ -546,11 +724,11 @@ export type EarlierRestore = Message<"hansa.v1.EarlierRestore"> & {
  * Use `create(EarlierRestoreSchema)` to create a new message.
  */
 export const EarlierRestoreSchema: GenMessage<EarlierRestore> = /*@__PURE__*/
-  messageDesc(file_hansa_v1_admin, 8);
+  messageDesc(file_hansa_v1_admin, 12);
 
 /**
  * Reports a node's status, topology, digests and conflicts, and supports backups and maintenance. It also
- * controls the network links of a demo. Use the Cluster service to change the topology.
+ * controls the network links of a demo. Except for ChangeKeyspaces, use the Cluster service to change the topology.
  *
  * @generated from service hansa.v1.Admin
  */
@@ -564,6 +742,32 @@ export const Admin: GenService<{
     methodKind: "unary";
     input: typeof TopologyRequestSchema;
     output: typeof TopologyReplySchema;
+  },
+  /**
+   * Creates, drops and purges keyspaces and sets their TTLs, in one topology change that is applied completely or not
+   * at all. To list the keyspaces, call Topology. The call returns when every node that responds uses the change, so
+   * the caller can use a new keyspace at once. It is idempotent: many clients can send the same request at the same
+   * time, and a client can repeat it at any node after an unknown outcome. Allow it 30 s.
+   *
+   * A request that only creates keyspaces that already exist changes nothing. It needs only the `status` permission,
+   * and also succeeds in a region that is cut off. Any other request needs the `access` permission and a majority of
+   * regions, or all regions for the cluster's first topology change.
+   *
+   * Errors have the same form as in `kv.proto`:
+   * - INVALID: a name or a setting is invalid, or a name appears twice.
+   * - CHANGE_REFUSED: a keyspace exists with other settings, a keyspace cannot be dropped, or a limit is reached.
+   * - UNKNOWN_KEYSPACE: `set_ttl` names a keyspace that does not exist.
+   * - CHANGE_UNDER_WAY: a purge has to wait until rebalancing ends. So does a creation, if rebalancing misses a node.
+   * - QUORUM_UNREACHABLE, OVERLOADED, CONTENDED, UNKNOWN_OUTCOME: repeat the request, at this node or at another.
+   * - NOT_SERVED, or the gRPC code UNIMPLEMENTED without a reason: the node is older than version 0.5.0. Try another
+   *   node. Only the receiving node needs that version.
+   *
+   * @generated from rpc hansa.v1.Admin.ChangeKeyspaces
+   */
+  changeKeyspaces: {
+    methodKind: "unary";
+    input: typeof ChangeKeyspacesRequestSchema;
+    output: typeof ChangeKeyspacesReplySchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hansa_v1_admin, 0);
