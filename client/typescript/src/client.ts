@@ -7,6 +7,7 @@ import { Consumer, type ConsumerOptions, type ConsumerSpec, type ConsumerStatus 
 import { Discovery } from "./discovery.js";
 import { invalid } from "./errors.js";
 import { execute, type Plan } from "./execute.js";
+import type { TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import type { ConsumersRequestSchema, IndexesRequestSchema } from "./generated/hansa/v1/kv_pb.js";
 import * as indexes from "./indexes.js";
 import { serializable } from "./json.js";
@@ -317,6 +318,11 @@ export class Client extends Operations {
   @asyncCall
   async purgeKeyspaces(names: readonly string[], options: CallOptions = {}): Promise<void> {
     await keyspaces.change(this.#router, { purge: keyspaces.names(names, "names") }, options);
+  }
+
+  /** @internal */
+  topology(): Promise<TopologyReply> {
+    return keyspaces.topology(this.#router, {});
   }
 
   async #changeConsumer(value: MessageInitShape<typeof ConsumersRequestSchema>, options: CallOptions): Promise<void> {

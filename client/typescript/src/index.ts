@@ -6,6 +6,7 @@
 // 2. execute.ts runs one call. retry.ts and request-ids.ts keep a write from being applied twice.
 // 3. router.ts orders the endpoints, endpoint.ts tracks their health, and discovery.ts finds more of them.
 // 4. pipe.ts sends requests over a gRPC connection from connection.ts. dial.ts has its credentials, and liveness.ts monitors it.
+// 5. testing.ts is a separate entry point for the tests of applications. test-node.ts starts its node.
 
 export { BATCH_ITEMS_MAX, type BatchItem, type BatchWritten, type ItemWritten } from "./batch.js";
 export { Client } from "./client.js";

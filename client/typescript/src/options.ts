@@ -451,6 +451,7 @@ const EXACT = {
     "orderUnencrypted",
   ],
   "a keyspace": ["name", "type", "ttlMs", "defaultLevel", "mixing", "quorum", "regions", "replicas", "shards"],
+  "`TestDatabase.create`": ["fixedNames"],
   "an index field": ["source", "type"],
   "`startAfter`": ["key", "sort", "order"],
 };

@@ -30,7 +30,9 @@ nodes = [{ name = "us-east-1", peer_address = "{peer:us-east-1}", client_address
 ${tables.map((it) => `${it}\nshards = 1`).join("\n")}`;
 }
 
-const BINARY = resolve(process.env.HANSA_BINARY ?? assert.fail("set HANSA_BINARY to the path of the hansa program"));
+export const BINARY = resolve(
+  process.env.HANSA_BINARY ?? assert.fail("set HANSA_BINARY to the path of the hansa program"),
+);
 /** The caller's Hansa settings must not reach the nodes. */
 export const ENVIRONMENT = Object.fromEntries(Object.entries(process.env).filter(([it]) => !it.startsWith("HANSA_")));
 

@@ -1,0 +1,74 @@
+// The node for an application's tests: `hansa dev`, which ends with this process, or the node that HANSA_TEST_ENDPOINT names.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import type { Socket } from "node:net";
+import { createInterface } from "node:readline";
+
+import { describe, invalid } from "./errors.js";
+import { Scope } from "./scope.js";
+
+const START_WITHIN_MS = 30_000;
+const ERROR_LENGTH_MAX = 2000;
+
+/** The URLs of the node. With `HANSA_TEST_ENDPOINT`, only `endpoint` is known, and reading another property throws. */
+export interface TestNode {
+  endpoint: string;
+  http: string;
+  console: string;
+  dynamodb: string;
+  region: string;
+  /** The path of the node's log. */
+  log: string;
+}
+
+/** Jest loads this module again for each test file, but all of them share the exports of Node.js. */
+const shared = spawn as unknown as Record<symbol, Promise<TestNode> | undefined>;
+const NODE = Symbol.for("hansa-client.testNode");
+
+/** Returns the node of this process, and starts it if necessary. Call it directly if you only need the DynamoDB or HTTP API. */
+export async function testNode(): Promise<TestNode> {
+  const { HANSA_TEST_ENDPOINT, HANSA_BIN } = process.env;
+  if (HANSA_TEST_ENDPOINT) return givenNode(HANSA_TEST_ENDPOINT);
+  return { ...(await (shared[NODE] ??= start(HANSA_BIN || "hansa"))) };
+}
+
+/** The other properties must not be undefined, because an AWS client without an endpoint connects to the real DynamoDB. */
+function givenNode(endpoint: string): TestNode {
+  const node = { endpoint };
+  for (const name of ["http", "console", "dynamodb", "region", "log"]) {
+    const get = () => {
+      throw invalid(
+        `the test node's \`${name}\` is unknown because HANSA_TEST_ENDPOINT is set: unset it, or configure the value yourself`,
+      );
+    };
+    Object.defineProperty(node, name, { get });
+  }
+  return node as TestNode;
+}
+
+async function start(program: string): Promise<TestNode> {
+  // The node stops when its standard input closes, which the operating system does when this process ends.
+  const child = spawn(program, ["dev", "--free-ports", "--parent-pipe", "-o", "jsonl"], { env: process.env });
+  let printed = "";
+  child.stderr.on("data", (text: Buffer) => (printed = (printed + text.toString()).slice(-ERROR_LENGTH_MAX)));
+  const ended = once(child, "close").then(([code, signal]) => {
+    throw new Error(`it ended with ${signal ?? `code ${code}`} and printed \`${printed.trim()}\``);
+  });
+  try {
+    const ready = Promise.race([once(createInterface(child.stdout), "line"), ended]);
+    const [line] = (await new Scope().waitAtMost(START_WITHIN_MS, ready)) ?? [];
+    if (line === undefined) throw new Error(`it was not ready within ${START_WITHIN_MS} ms`);
+    const node = JSON.parse(line as string) as TestNode;
+    if (typeof node.endpoint !== "string") throw new Error("it did not print an endpoint");
+    for (const it of [child, ...(child.stdio as unknown as Socket[])]) it.unref();
+    // The next test replaces a node that has crashed.
+    child.on("exit", () => delete shared[NODE]);
+    return node;
+  } catch (error) {
+    child.kill("SIGKILL");
+    delete shared[NODE];
+    const advice = "put `hansa` 0.5.0 or later on the PATH, or set HANSA_BIN or HANSA_TEST_ENDPOINT";
+    throw invalid(`cannot run \`${program} dev\`: ${describe(error)}; ${advice}`);
+  }
+}
