@@ -203,6 +203,17 @@ export abstract class Operations {
     return this.#write({ case: "put", value: request }, options);
   }
 
+  /**
+   * Makes a register live for at least `ttlMs` from now, at any level. The value and the etag do not change. A touch never
+   * restores a deleted row, never overrides a concurrent put or delete, and never moves the expiry earlier.
+   */
+  @asyncCall
+  async touch(keyspace: string, key: t.Bytes, options: t.TouchOptions = {}): Promise<t.Touched> {
+    const value = { ...rowAt(keyspace, key, options), ttlMs: wire.ttl(options.ttlMs) };
+    const { reply, receipt } = await execute(this.#router, { case: "touch", value }, this.#writePlan("write", options));
+    return serializable({ found: reply.found, expiresAt: wire.date(reply.expiresAtMs), receipt });
+  }
+
   /** Deletes a register or siblings. For a counter, cancels the increments that the write observes. */
   @asyncCall
   async delete(keyspace: string, key: t.Bytes, options: t.DeleteOptions = {}): Promise<t.Written> {

@@ -185,6 +185,12 @@ export const SHAPES = {
     narrowing: { keyPrefix: { effect: ALL_KEYS } },
   },
   put: { ...ROW_WRITE, at: 3, has: [...WRITE, ...ROW, ...TTL, "context"] },
+  touch: {
+    ...ROW_WRITE,
+    at: 2,
+    has: [...WRITE, ...ROW, "ttlMs"],
+    advice: every(CONDITIONS, "a touch has no condition, and does nothing if the row is absent"),
+  },
   delete: {
     at: 2,
     has: [...WRITE, ...ROW, "context"],

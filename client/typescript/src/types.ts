@@ -98,6 +98,11 @@ export interface PutOptions extends DeleteOptions {
   keepTtl?: boolean;
 }
 
+export interface TouchOptions extends WriteOptions, RowOptions {
+  /** The time for which the value lives at least, from 1000. The default is the keyspace's time to live. */
+  ttlMs?: number;
+}
+
 /** The options of a compare-and-set, which include exactly one condition. */
 export type CasOptions = WriteOptions &
   RowOptions & { ttlMs?: number; keepTtl?: boolean } & (
@@ -343,6 +348,14 @@ export interface Written {
   total: bigint | undefined;
   /** For a strong write to a register or bundle, a number that is greater than that of every earlier such write. */
   fence: bigint | undefined;
+  receipt: Receipt;
+}
+
+export interface Touched {
+  /** False if the row is absent, deleted or expired. Nothing was written then. */
+  found: boolean;
+  /** The time at which the value now expires. Undefined if it never expires, or was not found. */
+  expiresAt: Date | undefined;
   receipt: Receipt;
 }
 

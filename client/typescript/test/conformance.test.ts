@@ -297,6 +297,8 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
       return on.batchGet(keyspace(), args.get("keys"), args.read());
     case "put":
       return on.put(...at(), args.get("value"), args.write(...row, "ttl_ms", "keep_ttl", "context"));
+    case "touch":
+      return on.touch(...at(), args.write(...row, "ttl_ms"));
     case "delete":
       return on.delete(...at(), args.write(...row, "context"));
     case "clear":

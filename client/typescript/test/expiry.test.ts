@@ -1,4 +1,4 @@
-// The option `keepTtl` and a function's view of expiries, against fake nodes.
+// The option `keepTtl`, `touch` and a function's view of expiries, against fake nodes.
 
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
@@ -63,4 +63,17 @@ describe("expiry", TIMEOUT, () => {
     const sent = commit.value.items.map((it) => `${it.expect.case} ${it.keepTtl} ${it.ttlMs}`);
     assert.deepEqual(sent, ["etag true 5000", "undefined false 60000", "undefined false 0"]);
   });
+});
+
+test("`touch` sends its time to live and returns the expiry, and an older node rejects it", TIMEOUT, async (t) => {
+  const [client, node] = await oneNode(t);
+  node.handle = (it) => it.succeed({ found: true, expiresAtMs: 7000n });
+  const { found, expiresAt } = await client.touch("k", "a", { ttlMs: 5000 });
+  const [request] = node.requests;
+  assert.ok(request?.body.case === "touch" && request.requestId);
+  assert.deepEqual([request.body.value.ttlMs, found, expiresAt], [5000n, true, new Date(7000)]);
+  await failure(client.touch("k", "a", { ttlMs: 0 }), { field: "ttlMs" });
+  await failure(client.touch("k", "a", 5000 as never), { field: "options" });
+  node.handle = (it) => it.reject("INVALID", { code: 3, field: "body" });
+  await failure(client.touch("k", "a"), { reason: "NOT_SERVED", applied: "no" });
 });
