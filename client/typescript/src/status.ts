@@ -6,6 +6,9 @@ import { Code, type Status } from "./connection.js";
 import { HansaError, invalid, kindOf, unreachable } from "./errors.js";
 
 export function statusError({ code, message, details }: Status, isChange: boolean): HansaError {
+  if (isChange && code === Code.UNIMPLEMENTED) {
+    return invalid("this node cannot change keyspaces: upgrade it to 0.5.0 or later", undefined, "NOT_SERVED");
+  }
   const info = details && errorInfo(details);
   if (info?.reason) {
     const applied = isChange && info.metadata.get("applied") !== "NO" ? "maybe" : "no";
@@ -13,9 +16,6 @@ export function statusError({ code, message, details }: Status, isChange: boolea
     return new HansaError({ kind: kindOf(code, applied), applied, reason: info.reason, description: message, field });
   }
   if (!isChange) return unreachable(message);
-  if (code === Code.UNIMPLEMENTED) {
-    return invalid("this node's version does not support the request: upgrade the node", undefined, "NOT_SERVED");
-  }
   const description = `the connection broke before the reply arrived: ${message}`;
   return new HansaError({ kind: "indeterminate", applied: "maybe", reason: "CONNECTION_BROKEN", description });
 }
