@@ -190,6 +190,17 @@ def test_change_that_cannot_start_is_released(node, running, handlers):
         assert node.accept(1).done == ["a"]
 
 
+def test_lone_delivery_fails_while_its_earlier_attempt_hangs(node, running, handlers):
+    with running(concurrency=2, ack_timeout=1):
+        node.pull().reply(deliveries=[delivery("a1", "a")])
+        finish = handlers.started("a1")
+        node.pull().reply(deliveries=[delivery("a2", "a", alone=True)])
+        (failed,) = node.accept(1).failed
+        assert (failed.handle, failed.why) == ("a2", "an earlier attempt of the change is still running")
+        finish()
+        node.accept(1)
+
+
 def test_change_that_has_waited_is_extended(node, running, handlers, monkeypatch):
     monkeypatch.setattr("hansa._dispatcher.WAIT_IGNORED", 0)
     with running(ack_timeout=3):

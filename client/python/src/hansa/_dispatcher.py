@@ -161,7 +161,12 @@ class Dispatcher:
             seconds = max(now - job.started, 1e-6)
             self._job_seconds = seconds if self._job_seconds == math.inf else 0.8 * self._job_seconds + 0.2 * seconds
         while self._waiting and (self.is_stopping or now - self._waiting[0].received >= self._patience):
-            self._unsent.append(self._waiting.pop(0))
+            job = self._waiting.pop(0)
+            is_blocked = any(it.delivery.change.key == job.delivery.change.key for it in self._running)
+            if job.delivery.alone and is_blocked and not self.is_stopping:
+                # A release does not use up a try, so a change whose handler hangs would never become a dead letter.
+                job.outcome = Failed(job.delivery, "an earlier attempt of the change is still running")
+            self._unsent.append(job)
 
     def _dismiss_handlers(self) -> None:
         while self._idle:
