@@ -207,6 +207,21 @@ def test_endpoints_can_be_one_string(fakes):
     assert [(it.region, it.url) for it in client.endpoints()] == [("eu", eu.url), (None, us.url)]
 
 
+def test_endpoint_without_a_scheme_uses_tls_if_there_are_certificates(tmp_path):
+    for certs, scheme in ((None, "http"), (hansa.Certs(tmp_path), "https")):
+        client = hansa.AsyncClient("eu=127.0.0.1:1,[::1]:2", certs=certs)
+        assert [it.url for it in client.endpoints()] == [f"{scheme}://127.0.0.1:1", f"{scheme}://[::1]:2"]
+
+
+def test_misspelled_region_causes_a_warning(fakes, connect, caplog):
+    fakes.add("eu-1")
+    connect(region="eu")
+    assert not caplog.messages
+    connect(region="ue")
+    (warning,) = caplog.messages
+    assert "home region `ue`" in warning and "are in eu." in warning
+
+
 def test_number_is_not_a_value(fakes, connect):
     fakes.add("eu-1")
     with pytest.raises(TypeError):
@@ -217,7 +232,7 @@ def test_invalid_settings_are_rejected(fakes):
     node = fakes.add("eu-1")
     for endpoints, settings in (
         ([], {}),
-        (node.address, {}),
+        ("127.0.0.1", {}),
         (f"us={node.url}", {"region": "eu"}),
         (node.url, {"stay_in_region": True}),
         (node.url, {"connect_timeout": 0}),

@@ -241,6 +241,28 @@ def test_endpoint_in_the_wrong_region_is_not_used(fakes):
         client.get("k", "a")
 
 
+def test_answer_of_a_node_takes_precedence_over_an_unreachable_endpoint(fakes):
+    node = fakes.add("eu-1")
+    with reserve_port() as holder:
+        endpoints = [f"us={node.url}", f"127.0.0.1:{holder.getsockname()[1]}"]
+        with hansa.Client(endpoints, timeout=60, connect_timeout=60) as client:
+            with pytest.raises(hansa.InvalidError, match="WRONG_ENDPOINT") as raised:
+                client.get("k", "a")
+            assert raised.value.endpoint == node.url
+
+
+@pytest.mark.parametrize(
+    ("milliseconds", "order"),
+    [((9, 1, 5, 50), [2, 0, 1, 3]), ((12, 1, 13, 5), [1, 3, 0, 2]), ((9, 1, 30, 5), [0, 1, 3, 2])],
+)
+def test_first_listed_of_the_equally_near_regions_is_chosen(milliseconds, order):
+    client = hansa.AsyncClient([f"{region}=127.0.0.1:{port}" for port, region in enumerate("abac", 1)])
+    endpoints = client._core.router().endpoints
+    for endpoint, round_trip in zip(endpoints, milliseconds, strict=True):
+        endpoint.round_trip = round_trip / 1000
+    assert [it.url for it in client.endpoints()] == [endpoints[it].address.url for it in order]
+
+
 def test_unreachable_cluster_has_applied_nothing():
     with (
         reserve_port() as holder,

@@ -78,6 +78,7 @@ class AsyncClient(AsyncOperations):
 
     Args:
         endpoints: Addresses of nodes, each as `URL` or `REGION=URL`. A single string may list several, with commas.
+            A plain `host:port` uses `https` if `certs` is set, and otherwise `http`.
         region: The home region, whose endpoints the client tries first. Requests at level regional go only there.
             Without a home region, they all go to the region of the first such request.
         stay_in_region: Never sends a request to another region.

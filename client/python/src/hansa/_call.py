@@ -111,7 +111,8 @@ class Call:
     _cut_off: set[str] = field(default_factory=set)
     _residency: HansaError | None = None
     _tried: set[Endpoint] = field(default_factory=set)
-    _unreached: dict[Endpoint, str] = field(default_factory=dict)
+    _failures: dict[Endpoint, HansaError] = field(default_factory=dict)
+    """The latest error of each endpoint that could not serve the call."""
 
     def __post_init__(self) -> None:
         self.deadline = time.monotonic() + self.timeout
@@ -141,8 +142,9 @@ class Call:
                 failure, error = failed.failure, failed.error
             error.endpoint = endpoint.address.url
             log.debug("attempt %d at %s failed: %s", self.attempts, error.endpoint, error.reason)
-            if isinstance(error, UnreachableError):
-                self._unreached[endpoint] = error.message
+            # An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
+            if error.temporary or error.reason == "WRONG_ENDPOINT":
+                self._failures[endpoint] = error
             if error.reason == "CURSOR_TOO_OLD":
                 too_old = error
             if await self._prepare_retry(endpoint, failure, error):
@@ -151,10 +153,17 @@ class Call:
             if self._no_quorum and not is_answer and error.applied == "no":
                 error = self._no_quorum
             elif isinstance(error, UnreachableError):
-                error = unreachable("; ".join(self._unreached.values()))
-                error.endpoint = endpoint.address.url
+                error = self._most_informative(endpoint)
             # Otherwise an endpoint that is down would hide an expired cursor indefinitely.
             raise too_old or error
+
+    def _most_informative(self, last: Endpoint) -> HansaError:
+        """The error if the last attempt did not reach a node. The answer of another endpoint takes precedence."""
+        if answer := next((it for it in self._failures.values() if not isinstance(it, UnreachableError)), None):
+            return answer
+        error = unreachable("; ".join(it.message for it in self._failures.values()))
+        error.endpoint = last.address.url
+        return error
 
     def final_error(self, error: HansaError) -> HansaError:
         """Turns the last attempt's error into the error of the whole call."""
@@ -195,7 +204,8 @@ class Call:
                 "while the node was silent or had its maximum number of requests in flight: try again, with fewer calls"
             )
         else:
-            return unreachable("; ".join(["no endpoint answered before the timeout", *self._unreached.values()]))
+            messages = [it.message for it in self._failures.values()]
+            return unreachable("; ".join(["no endpoint answered before the timeout", *messages]))
         return UnavailableError("DEADLINE_EXCEEDED", f"the timeout passed {why}")
 
     def _time_left(self) -> float:

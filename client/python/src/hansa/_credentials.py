@@ -63,11 +63,12 @@ class Credentials:
         """Whether a new connection may present other credentials than an earlier one."""
         return callable(self.token) or self.token_file is not None or bool(self.certs and self.certs.user)
 
-    def address(self, url: str) -> Address:
-        """Parses an endpoint's URL, and checks that these credentials may be used with it."""
+    def address(self, text: str) -> Address:
+        """Parses an endpoint's URL or `host:port`, and checks that these credentials may be used with it."""
+        url = text if "://" in text else f"{'https' if self.certs else 'http'}://{text}"
         found = re.fullmatch(r"(https?)://(([\w.-]+|\[[0-9a-fA-F:.]+\]):([0-9]{1,5}))/?", url, re.ASCII)
         if not found or not 0 < int(found[4]) < 65536:
-            message = f"`{url}` is not a valid endpoint: use http://host:port, or https://host:port with certificates"
+            message = f"`{text}` is not a valid endpoint: use http://host:port, or https://host:port with certificates"
             raise invalid(message, "endpoints")
         secure = found[1] == "https"
         if secure and self.certs is None:

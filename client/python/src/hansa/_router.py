@@ -8,12 +8,15 @@ from collections.abc import Callable, Iterable
 
 from ._endpoint import Endpoint, Role, SharedState
 from ._errors import HansaError, invalid
+from ._tasks import log
 from ._write_health import WriteClass
 
 # A read that has no reply after this many seconds, plus its round trip, is also sent to a second endpoint.
 HEDGE_AFTER = 0.2
 # Assumed for an endpoint that has not been measured: a distant region.
 ROUND_TRIP_UNKNOWN = 0.2
+# Round trips that differ by at most this many seconds count as equal. It exceeds the usual noise of a handshake.
+EQUALLY_NEAR = 0.01
 
 
 class HedgeBudget:
@@ -88,12 +91,30 @@ class Router:
         """
         now = time.monotonic()
 
-        def rank(it: Endpoint) -> tuple[bool, bool, bool, float]:
+        def rank(it: Endpoint, more: float = 0) -> tuple[bool, bool, bool, float]:
             failed = not it.is_healthy or (write is not None and it.writes[write].is_stalled(now))
             round_trip = ROUND_TRIP_UNKNOWN if it.round_trip is None else it.round_trip
-            return failed, it.role is Role.STANDBY, not self._is_home(it), round_trip
+            return failed, it.role is Role.STANDBY, not self._is_home(it), round_trip + more
 
-        return sorted((it for it in self.endpoints if it.role is not Role.GONE and self.may_use(it.region)), key=rank)
+        usable = [it for it in self.endpoints if it.role is not Role.GONE and self.may_use(it.region)]
+        if len(usable) < 2:
+            return usable
+        # Noise would otherwise send each new client to another region, where it misses the previous client's writes.
+        ranked = sorted(usable, key=rank)
+        limit = rank(ranked[0], EQUALLY_NEAR)
+        nearest = [it for it in usable if rank(it) <= limit]
+        return sorted(ranked, key=lambda it: it.region != nearest[0].region or it not in nearest)
+
+    def check_home(self) -> None:
+        """Warns about a home region without endpoints. This is not an error, because its nodes may only be down."""
+        regions = sorted({it.region for it in self.endpoints if it.region})
+        if self._home is not None and regions and self._home not in regions:
+            log.warning(
+                "no endpoint in the home region `%s` has answered; the other endpoints are in %s. Check the spelling "
+                "of the region, and that its nodes are running",
+                self._home,
+                ", ".join(regions),
+            )
 
     async def connect(self) -> None:
         """Connects to all endpoints. Waits for one in the home region, or briefly after the first handshake."""

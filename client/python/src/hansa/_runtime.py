@@ -57,6 +57,7 @@ class Runtime:
         await self.router.connect()
         if self._discover_every is not None:
             await Discovery(self.router, self._discover_every).start()
+        self.router.check_home()
         self._is_started = True
 
     async def _close_with_loop(self) -> AsyncGenerator[None, None]:
