@@ -19,9 +19,8 @@ from hansa.generated import kv_pb2 as pb
 def clock(monkeypatch):
     """The clocks of all streams. Increase `paused` or `suspended` to age them. Idle streams send no pings."""
     clock = types.SimpleNamespace(paused=0, suspended=0)
-    clock.monotonic = lambda: time.monotonic() + clock.paused
-    clock.time = lambda: time.time() + clock.paused + clock.suspended
-    monkeypatch.setattr("hansa._pipe.time", clock)
+    monkeypatch.setattr("hansa._pipe.monotonic", lambda: time.monotonic() + clock.paused)
+    monkeypatch.setattr("hansa._pipe.wall_time", lambda: time.time() + clock.paused + clock.suspended)
     monkeypatch.setattr("hansa._pipe.PING_AFTER", 10 * PATIENCE)
     return clock
 

@@ -25,8 +25,8 @@ def client(fakes, connect):
 @pytest.fixture
 def clock(monkeypatch):
     """The clock of all locks. Increase `ahead` to simulate a pause of the process."""
-    clock = types.SimpleNamespace(ahead=0, monotonic=lambda: time.monotonic() + clock.ahead)
-    monkeypatch.setattr("hansa._lock.time", clock)
+    clock = types.SimpleNamespace(ahead=0)
+    monkeypatch.setattr("hansa._lock.monotonic", lambda: time.monotonic() + clock.ahead)
     return clock
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import cast
 
 from . import _residency, _retry, _wire
+from ._clock import monotonic
 from ._endpoint import Endpoint
 from ._errors import (
     HansaError,
@@ -23,7 +23,8 @@ from ._pipe import Broken, NotSent, Pipe, Unconfirmed
 from ._retry import Effect, Failure, Target
 from ._router import HEDGE_AFTER, Router
 from ._session_state import Lane
-from ._tasks import abandon, jitter, log, wait_for_event
+from ._tasks import abandon, jitter, log
+from ._timers import Timer, wait_for_any, wait_for_event
 from ._types import ReadLevel, RequestId, StreamLevel, Unfinished, UnfinishedItem, WriteLevel
 from ._write_health import STALLED_AFTER, WriteClass, WriteHealth
 from .generated import kv_pb2 as pb
@@ -115,7 +116,7 @@ class Call:
     """The latest error of each endpoint that could not serve the call."""
 
     def __post_init__(self) -> None:
-        self.deadline = time.monotonic() + self.timeout
+        self.deadline = monotonic() + self.timeout
         self.options: pb.RequestOptions = _wire.body(self.request).options
         self._name = _wire.body_name(self.request)
         self._is_regional = pb.LEVEL_REGIONAL in (self.options.level, *(it.level for it in self.options.wishes))
@@ -209,7 +210,7 @@ class Call:
         return UnavailableError("DEADLINE_EXCEEDED", f"the timeout passed {why}")
 
     def _time_left(self) -> float:
-        return self.deadline - time.monotonic()
+        return self.deadline - monotonic()
 
     async def _choose(self) -> Endpoint:
         """Returns the best endpoint that this round has not tried. After a pause, a new round begins."""
@@ -392,7 +393,7 @@ class Call:
         reads = [first]
         try:
             while len(reads) == 1:
-                await asyncio.wait(reads, timeout=delay)
+                await wait_for_any(reads, delay)
                 if first.done():
                     return first.result()
                 other = next((it for it in self._allowed() if it not in self._tried), None)
@@ -452,10 +453,10 @@ class Call:
         round_trip = endpoint.round_trip or 0
         unknown_before = self.unknown
         sent_at = 0.0
-        stall_timer: asyncio.TimerHandle | None = None
+        stall_timer: Timer | None = None
 
         def record_miss() -> None:
-            health.missed(sent_at, time.monotonic(), round_trip)
+            health.missed(sent_at, monotonic(), round_trip)
 
         def before_send() -> None:
             nonlocal sent_at, stall_timer
@@ -467,9 +468,9 @@ class Call:
             self._set_server_deadline(endpoint)
             self._set_request_id(pipe.hello.node)
             self.unknown = self._was_sent = True
-            sent_at = time.monotonic()
+            sent_at = monotonic()
             health.sent(sent_at)
-            stall_timer = asyncio.get_running_loop().call_later(STALLED_AFTER, record_miss)
+            stall_timer = Timer(STALLED_AFTER, record_miss)
 
         reply = None
         try:
@@ -487,11 +488,11 @@ class Call:
                     record_miss()
 
         if reply.error.reason in _WRITE_OUTCOMES:
-            health.completed(time.monotonic())
+            health.completed(monotonic())
         if reply.error.applied == pb.APPLIED_NO:
             self.unknown = unknown_before
         else:
-            health.record_duration(time.monotonic() - sent_at)
+            health.record_duration(monotonic() - sent_at)
         if reply.error.reason == "UNKNOWN_OUTCOME" and not reply.error.server_hlc:
             # The client's clock value may be older than the node's records. A new handshake fetches a newer one.
             endpoint.retire(pipe)

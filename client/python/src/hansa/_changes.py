@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Self
 
 from . import _wire
+from ._clock import monotonic
 from ._core import TIMEOUT_MAX, Core
 from ._errors import HansaError, UnavailableError, naming
 from ._probe import Prober
-from ._tasks import Place, Turns, log, wait_for_event
+from ._tasks import Place, Turns, log
+from ._timers import wait_for_event
 from ._types import ChangePage, Lost, Receipt, StreamLevel
 from .generated import kv_pb2 as pb
 
@@ -166,7 +167,7 @@ class AsyncChanges:
 
     def _awaits_restore(self, reason: str) -> bool:
         """Notes a sign of a loss, and returns whether a restore may still end this error."""
-        now = time.monotonic()
+        now = monotonic()
         if self._lost_at is None and self._resets and self._has_delivered and reason in LOSS_REASONS:
             self._lost_at = now
         return self._lost_at is not None and now - self._lost_at < RESTORE_WAIT and reason in RESTORE_REASONS

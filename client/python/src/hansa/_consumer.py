@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Self
 
 from . import _wire
+from ._clock import monotonic
 from ._core import TIMEOUT_MAX, Core
 from ._deadlines import ACK_TIMEOUT_MAX, ACK_TIMEOUT_MIN, Deadlines
 from ._dispatcher import Dispatcher, Event
 from ._errors import HansaError, InvalidError, invalid, naming
 from ._handlers import run_in_tasks
 from ._signatures import checked
-from ._tasks import join, log, wait_for_event
+from ._tasks import join, log
+from ._timers import wait_for_any, wait_for_event
 from ._types import Delivery, Duration, Failed, to_seconds
 from .generated import kv_pb2 as pb
 
@@ -112,14 +113,14 @@ class AsyncConsumer:
     async def _pull(
         self, request: pb.PullRequest, wait: float, node: str | None, abandoned: asyncio.Event
     ) -> list[Delivery]:
-        until = time.monotonic() + wait
+        until = monotonic() + wait
         while True:
             request.wait_ms = int(wait * 1000)
             timeout = min(wait + self._core.timeout, TIMEOUT_MAX)
             try:
                 reply, receipt = await self._core.read(pb.PipeRequest(pull=request), None, timeout=timeout, node=node)
             except HansaError as error:
-                wait = until - time.monotonic() - RETRY_PAUSE
+                wait = until - monotonic() - RETRY_PAUSE
                 if not error.temporary or wait <= 0 or await wait_for_event(abandoned, RETRY_PAUSE):
                     raise
                 continue
@@ -140,7 +141,7 @@ class AsyncConsumer:
         # The pull continues during the cancellation, because a reply with changes may already be in flight.
         while not pulling.done():
             await self._give_back(node, pb.AckRequest(cancel_pull=pull_id))
-            await asyncio.wait([pulling], timeout=CANCEL_PAUSE)
+            await wait_for_any([pulling], CANCEL_PAUSE)
         if pulling.cancelled() or pulling.exception():
             await self._give_back(node, pb.AckRequest(cancel_pull=pull_id))
         elif deliveries := pulling.result():
@@ -174,7 +175,7 @@ class AsyncConsumer:
         for it in failed:
             after_ms = None if it.after is None else _wire.milliseconds(it.after, "after")
             requests[it.delivery.node].failed.add(handle=it.delivery.handle, why=it.why, after_ms=after_ms)
-        runtime, sent_at = self._core.runtime(), time.monotonic()
+        runtime, sent_at = self._core.runtime(), monotonic()
         sending = {node: runtime.cleanup.spawn(self._send(node, request)) for node, request in requests.items()}
         handles = {node: set((await join(task)).lost) for node, task in sending.items()}
         results = [*done, *(it.delivery for it in failed)]
@@ -206,7 +207,7 @@ class AsyncConsumer:
             return lost
 
     async def _extend_at(self, node: str, deliveries: list[Delivery], timeout: float) -> list[Delivery]:
-        answer_ms, until = _wire.milliseconds(timeout, "timeout"), time.monotonic() + timeout
+        answer_ms, until = _wire.milliseconds(timeout, "timeout"), monotonic() + timeout
         extensions = [pb.Extension(handle=it.handle, answer_ms=answer_ms) for it in deliveries]
         reply = await self._send(node, pb.AckRequest(extensions=extensions))
         if not reply.extended and not reply.lost:

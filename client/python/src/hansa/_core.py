@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Unpack
 
 from . import _wire
 from ._call import Call
+from ._clock import monotonic
 from ._errors import HansaError, InvalidError, closed, invalid
 from ._retry import Effect
 from ._router import Router
 from ._runtime import Runtime
 from ._session_state import Lane, SessionState
 from ._tasks import Place
+from ._timers import TimeLimit
 from ._types import Duration, ReadLevel, Receipt, StreamLevel, Unfinished, Wish, WriteLevel, WriteOptions, to_seconds
 from .generated import kv_pb2 as pb
 
@@ -191,14 +191,14 @@ class Core:
     async def _run(
         self, runtime: Runtime, call: Call, session: SessionState | None, traceparent: str
     ) -> tuple[pb.PipeReply, Receipt]:
-        started = time.monotonic()
+        started = monotonic()
         call.options.traceparent = traceparent if len(traceparent) <= TRACEPARENT_MAX else ""
         if (size := call.request.ByteSize()) > _wire.MESSAGE_BYTES_MAX:
             limits = "a value can have at most 1 MiB, and a request 4 MiB"
             raise invalid(f"the request is too large ({size} bytes) and was not sent: {limits}")
         runtime.calls_in_flight += 1
         try:
-            async with asyncio.timeout(call.timeout):
+            async with TimeLimit(call.timeout):
                 await runtime.start()
                 reply = await (self._execute_in_session(call, session) if session else call.execute())
         except TimeoutError:
@@ -208,7 +208,7 @@ class Core:
         finally:
             runtime.calls_in_flight -= 1
         request_id = call.identity.id if call.identity else None
-        return reply, _wire.receipt(_wire.header(reply), call.attempts, time.monotonic() - started, request_id)
+        return reply, _wire.receipt(_wire.header(reply), call.attempts, monotonic() - started, request_id)
 
     async def _execute_in_session(self, call: Call, session: SessionState) -> pb.PipeReply:
         # Calls take turns, because only a server can merge two tokens.

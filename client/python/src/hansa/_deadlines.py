@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from ._clock import monotonic
 from ._tasks import log
 from ._types import Delivery
 
@@ -36,8 +36,8 @@ class Throttle:
         self._last = -math.inf
 
     def allows(self) -> bool:
-        if is_due := time.monotonic() - self._last >= WARN_EVERY:
-            self._last = time.monotonic()
+        if is_due := monotonic() - self._last >= WARN_EVERY:
+            self._last = monotonic()
         return is_due
 
 
@@ -50,7 +50,7 @@ class Deadlines:
         self._late = self._lost = 0
 
     def add(self, deliveries: Sequence[Delivery]) -> None:
-        self._open.update((it.handle, Deadline(time.monotonic() + self.timeout)) for it in deliveries)
+        self._open.update((it.handle, Deadline(monotonic() + self.timeout)) for it in deliveries)
         if len(self._open) > DEADLINES_MAX:
             self._open = dict(list(self._open.items())[-DEADLINES_MAX // 2 :])
 

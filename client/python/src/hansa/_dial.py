@@ -13,6 +13,7 @@ from typing import Any
 from ._fork import close_in_children, delaying_forks
 from ._native import original
 from ._tasks import in_thread
+from ._timers import wait_for_any
 
 # The next address is also tried if a connection takes longer than this many seconds (RFC 8305).
 NEXT_ADDRESS_AFTER = 0.25
@@ -33,7 +34,7 @@ async def dial(host: str, port: int) -> socket.socket:
             if not running:
                 return attempts[-1].result()
             timeout = NEXT_ADDRESS_AFTER if candidates else None
-            await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            await wait_for_any(running, timeout)
             if winner := next((it for it in attempts if it.done() and not it.exception()), None):
                 return winner.result()
     finally:

@@ -7,7 +7,8 @@ import asyncio
 from ._endpoint import Endpoint, Role
 from ._errors import DeniedError, HansaError, InvalidError
 from ._router import HEDGE_AFTER, Router
-from ._tasks import jitter, log, wait_for_event
+from ._tasks import jitter, log
+from ._timers import sleep, wait_for_any, wait_for_event
 from .generated import admin_pb2
 
 # The interval in seconds between fetches while no node returns the newest topology.
@@ -36,7 +37,7 @@ class Discovery:
             retries = not _is_permanent(error) if error else self._epoch < self._shared.newest_epoch
             interval = jitter(min(self._interval, RETRY_EVERY) if retries else self._interval, 0.75, 1.25)
             pause = min(interval, PAUSE_MIN)
-            await asyncio.sleep(pause)
+            await sleep(pause)
             await wait_for_event(self._shared.rediscover, interval - pause)
             self._shared.rediscover.clear()
             if error := await self._fetch():
@@ -56,8 +57,7 @@ class Discovery:
                     pending[self._shared.tasks.spawn(endpoint.topology())] = endpoint
                 if not pending:
                     return None if has_answer else first_error
-                done, _ = await asyncio.wait(pending, timeout=HEDGE_AFTER, return_when=asyncio.FIRST_COMPLETED)
-                for task in done:
+                for task in await wait_for_any(pending, HEDGE_AFTER):
                     source = pending.pop(task)
                     try:
                         topology = task.result()

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal, Protocol, runtime_checkable
 
+from ._clock import monotonic
 from ._deadlines import ACK_TIMEOUT_MIN, Deadline, Throttle
 from ._errors import HansaError, closed, invalid
 from ._runtime import CLOSE_GRACE, Runtime
-from ._tasks import log, wait_for_event
+from ._tasks import log
+from ._timers import sleep, wait_for_event
 from ._types import Delivery, Failed
 
 if TYPE_CHECKING:
@@ -122,12 +123,12 @@ class Dispatcher:
         if error := closed() if main.cancelled() else main.exception():
             self.fail(error)
         # The end of an event loop cancels all tasks, but still waits for acknowledgments that start afterward.
-        self._step(runtime, time.monotonic())
+        self._step(runtime, monotonic())
 
     async def _run(self, runtime: Runtime) -> None:
         while True:
             self._changed.clear()
-            self._step(runtime, time.monotonic())
+            self._step(runtime, monotonic())
             if self.is_stopping and not (self._running or self._unsent or self._pulling):
                 break
             await wait_for_event(self._changed, TICK)
@@ -228,7 +229,7 @@ class Dispatcher:
         except HansaError as error:
             await self._pause_or_fail(error)
         else:
-            self._waiting += [Job(it, self._consumer._deadlines.of(it), time.monotonic()) for it in deliveries]
+            self._waiting += [Job(it, self._consumer._deadlines.of(it), monotonic()) for it in deliveries]
 
     def _pulled(self, pulling: asyncio.Task[None]) -> None:
         if not pulling.cancelled() and (error := pulling.exception()):
@@ -282,11 +283,11 @@ class Dispatcher:
                 await self._pause_or_fail(error)
 
     def _time_left(self, job: Job) -> float:
-        return job.started + self._timeout - time.monotonic()
+        return job.started + self._timeout - monotonic()
 
     async def _pause_or_fail(self, error: HansaError) -> None:
         if not error.temporary:
             self.fail(error)
         elif self._warnings.allows():
             log.warning("consumer `%s` keeps trying after a temporary error: %s", self.name, error)
-        await asyncio.sleep(ERROR_PAUSE)
+        await sleep(ERROR_PAUSE)

@@ -10,14 +10,15 @@ import asyncio
 import copy
 import enum
 import math
-import time
 
+from ._clock import monotonic, wall_time
 from ._credentials import Address, Credentials
 from ._errors import HansaError, InvalidError, closed, unreachable
 from ._grpc import Connection
 from ._pipe import SILENT_AFTER, Pipe
 from ._session_state import Lane
 from ._tasks import SilenceTimer, Tasks, jitter, join, log
+from ._timers import TimeLimit, sleep
 from ._write_health import WriteClass, WriteHealth
 from .generated import admin_pb2
 from .generated import kv_pb2 as pb
@@ -57,11 +58,11 @@ class SharedState:
         self.newest_epoch = 0
         self.idle_lanes: list[Lane] = []
         # Wall-clock time, because the monotonic clock stops while the machine is suspended.
-        self._hlc_seen_at = time.time()
+        self._hlc_seen_at = wall_time()
 
     def observe(self, server_hlc: int, epoch: int) -> None:
         if server_hlc:
-            self.newest_hlc, self._hlc_seen_at = max(self.newest_hlc, server_hlc), time.time()
+            self.newest_hlc, self._hlc_seen_at = max(self.newest_hlc, server_hlc), wall_time()
         if 0 < self.newest_epoch < epoch:
             self.rediscover.set()
         self.newest_epoch = max(self.newest_epoch, epoch)
@@ -83,7 +84,7 @@ class SharedState:
 
     @property
     def clock_is_old(self) -> bool:
-        return time.time() - self._hlc_seen_at >= CLOCK_OLD_AFTER
+        return wall_time() - self._hlc_seen_at >= CLOCK_OLD_AFTER
 
 
 class Endpoint:
@@ -158,9 +159,9 @@ class Endpoint:
         if not self._shared.credentials.renewable:
             return False
         if pipe is self._pipe:
-            if time.monotonic() - self._reauthenticated_at < REAUTHENTICATE_EVERY:
+            if monotonic() - self._reauthenticated_at < REAUTHENTICATE_EVERY:
                 return False
-            self._reauthenticated_at = time.monotonic()
+            self._reauthenticated_at = monotonic()
             self.retire(pipe)
         return True
 
@@ -215,7 +216,7 @@ class Endpoint:
         self.down = self.silent = False
         # The node may have restarted, which ends a stall.
         for health in self.writes.values():
-            health.completed(time.monotonic())
+            health.completed(monotonic())
         return pipe
 
     async def _dial(self) -> Pipe:
@@ -223,7 +224,7 @@ class Endpoint:
         pipe = None
         try:
             try:
-                async with asyncio.timeout(shared.connect_timeout):
+                async with TimeLimit(shared.connect_timeout):
                     tls, metadata = await shared.credentials.load(self.address.secure)
                     pipe = opened = Pipe(await Connection.open(self.address, tls), metadata)
                     shared.pipes.add(opened)
@@ -270,7 +271,7 @@ class Endpoint:
     async def _probe(self, pause: float) -> None:
         """Reconnects until the endpoint has a stream or leaves the topology."""
         while True:
-            await asyncio.sleep(jitter(pause))
+            await sleep(jitter(pause))
             if self.role is Role.GONE or (self._pipe and self._pipe.is_open):
                 self._is_probed = False
                 return

@@ -10,10 +10,10 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import time
 import weakref
 from collections.abc import Iterator
 
+from ._clock import monotonic
 from ._native import original
 
 # The longest time for which a fork waits for the client's threads, in seconds.
@@ -59,8 +59,8 @@ def delaying_forks() -> Iterator[None]:
 
 def _before_fork() -> None:
     _gate.acquire()
-    until = time.monotonic() + FORK_DELAY_MAX
-    while _busy and time.monotonic() < until:
+    until = monotonic() + FORK_DELAY_MAX
+    while _busy and monotonic() < until:
         original("time", "sleep")(0.0005)
 
 

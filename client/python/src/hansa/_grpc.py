@@ -26,6 +26,7 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes
 
+from ._clock import monotonic
 from ._credentials import Address, Metadata
 from ._dial import dial
 from ._errors import unreachable
@@ -106,7 +107,7 @@ class Connection(asyncio.Protocol):
         self._frames = bytearray()
         self._end: Status | None = None
         self._is_paused = self._will_flush = self._has_pinged = False
-        self._heard_at = self._loop.time()
+        self._heard_at = monotonic()
         self._keepalive = SilenceTimer(self._check_alive)
 
     @classmethod
@@ -203,7 +204,7 @@ class Connection(asyncio.Protocol):
         if self._has_pinged:
             self._keepalive.cancel()
             self.keep_alive()
-        self._heard_at, self._has_pinged = self._loop.time(), False
+        self._heard_at, self._has_pinged = monotonic(), False
         frames = self._frames
         frames += data
         while len(frames) >= _FRAME_HEADER_BYTES and not self._end:
@@ -307,7 +308,7 @@ class Connection(asyncio.Protocol):
         if self._has_pinged:
             self.close("the node stopped responding")
             return
-        delay = self._heard_at + KEEPALIVE_AFTER - self._loop.time()
+        delay = self._heard_at + KEEPALIVE_AFTER - monotonic()
         if delay <= 0:
             self._h2.ping(bytes(8))
             self._flush_soon()

@@ -11,17 +11,18 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
-import time
 from dataclasses import dataclass, field
 from typing import Self
 
 from . import _wire
+from ._clock import monotonic
 from ._core import TIMEOUT_MAX, Core
 from ._errors import ConflictError, HansaError, IndeterminateError, InvalidError, UnavailableError, invalid, naming
 from ._fork import ProcessId, process_id
 from ._retry import Effect
 from ._signatures import checked
-from ._tasks import Place, jitter, join, log, wait_for_event
+from ._tasks import Place, jitter, join, log
+from ._timers import sleep, wait_for_event
 from ._types import Duration, Lookup, ReadLevel, to_seconds
 from .generated import kv_pb2 as pb
 
@@ -50,7 +51,7 @@ class _Tenure:
 
     def is_valid(self) -> bool:
         """May run in any thread. Once it has returned false, a late renewal cannot change the result."""
-        if time.monotonic() >= self.valid_until or self.place.has_ended:
+        if monotonic() >= self.valid_until or self.place.has_ended:
             self.has_ended = True
         return not self.has_ended
 
@@ -170,20 +171,20 @@ class AsyncLock:
         if self._acquiring_in == process_id() or self.held:
             raise invalid("this lock object is already in use: call `client.lock` once for each thread or task")
         value = f"hansa-lock/1 {secrets.token_hex(16)} {self._owner}".encode()
-        until, pause = time.monotonic() + self._wait, PAUSE_MIN
+        until, pause = monotonic() + self._wait, PAUSE_MIN
         # Whether an attempt may have stored `value`, and whether the next attempt expects to find it.
         may_be_stored = expects_own = was_taken = False
         self._acquiring_in = process_id()
         try:
             while True:
-                is_last = time.monotonic() >= until
+                is_last = monotonic() >= until
                 looks_taken = not expects_own and await self._looks_taken(value)
                 # The local replica can be out of date, so it does not decide the last attempt.
                 if is_last or not looks_taken:
                     try:
                         if not expects_own and (looks_taken or was_taken):
                             await self._require_free(value)
-                        sent, was_stored, may_be_stored = time.monotonic(), may_be_stored, True
+                        sent, was_stored, may_be_stored = monotonic(), may_be_stored, True
                         try:
                             written = await self._store(value, value if expects_own else None)
                         except HansaError as error:
@@ -199,13 +200,13 @@ class AsyncLock:
                             was_taken = True
                         elif error.applied == "no" and not error.temporary:
                             raise
-                        if time.monotonic() >= until:
+                        if monotonic() >= until:
                             raise
                     else:
                         may_be_stored = False
                         return
                 expects_own, was_taken = False, was_taken or looks_taken
-                await wait_for_event(runtime.shared.closed, max(0, min(jitter(pause), until - time.monotonic())))
+                await wait_for_event(runtime.shared.closed, max(0, min(jitter(pause), until - monotonic())))
                 pause = min(2 * pause, PAUSE_MAX)
         finally:
             self._acquiring_in = None
@@ -250,8 +251,8 @@ class AsyncLock:
     async def _renew(self, tenure: _Tenure, due: float) -> None:
         """Returns when the lock is lost."""
         while True:
-            await asyncio.sleep(min(due, tenure.valid_until) - time.monotonic())
-            sent = time.monotonic()
+            await sleep(min(due, tenure.valid_until) - monotonic())
+            sent = monotonic()
             if not tenure.is_valid():
                 return
             timeout = min(tenure.valid_until - sent, max(self._lease / 3, 1), TIMEOUT_MAX)
@@ -261,7 +262,7 @@ class AsyncLock:
                 return
             except HansaError as error:
                 log.debug("cannot renew a lock in `%s`: %s", self._keyspace, error)
-                due = time.monotonic() + min(self._lease / 10, RENEW_PAUSE_MAX)
+                due = monotonic() + min(self._lease / 10, RENEW_PAUSE_MAX)
                 continue
             if not tenure.is_valid():
                 return

@@ -17,6 +17,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ._clock import monotonic
+
 
 def _gevent() -> Any:
     """Returns the package `gevent` if it has patched this process, and otherwise None."""
@@ -61,7 +63,14 @@ else:
     Selector = selectors.SelectSelector
 
 
-class _LoopWithOwnSockets(asyncio.SelectorEventLoop):
+class Loop(asyncio.SelectorEventLoop):
+    """The event loop of a blocking client."""
+
+    def time(self) -> float:
+        return monotonic()
+
+
+class _LoopWithOwnSockets(Loop):
     """Replaces the one method in which asyncio creates sockets for itself."""
 
     def _make_self_pipe(self) -> None:
@@ -75,7 +84,7 @@ class _LoopWithOwnSockets(asyncio.SelectorEventLoop):
 
 def new_event_loop(selector: Selector) -> asyncio.AbstractEventLoop:
     is_patched = _gevent() and sys.platform != "win32"
-    return _LoopWithOwnSockets(selector) if is_patched else asyncio.SelectorEventLoop(selector)
+    return _LoopWithOwnSockets(selector) if is_patched else Loop(selector)
 
 
 class Signal:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -18,10 +17,12 @@ from typing import Protocol
 from google.protobuf.message import DecodeError
 
 from . import _wire
+from ._clock import monotonic, wall_time
 from ._credentials import Metadata
 from ._errors import from_status, unreachable
 from ._grpc import Code, Connection, Status, Stream
 from ._tasks import SilenceTimer
+from ._timers import wait_for_any
 from .generated import admin_pb2
 from .generated import kv_pb2 as pb
 
@@ -69,10 +70,10 @@ class _Moment:
 
     @classmethod
     def now(cls) -> _Moment:
-        return cls(time.monotonic(), time.time())
+        return cls(monotonic(), wall_time())
 
     def age(self) -> float:
-        return max(time.monotonic() - self.monotonic, time.time() - self.wall)
+        return max(monotonic() - self.monotonic, wall_time() - self.wall)
 
 
 @dataclass
@@ -96,7 +97,7 @@ class Pipe:
         self._observer: Observer | None = None
         self._why_closed = ""
         self._is_retired = self._has_pinged = self._is_shutting_down = False
-        self._opened_at = self._heard_at = self._loop.time()
+        self._opened_at = self._heard_at = monotonic()
         self._timer = SilenceTimer(self._check_silence)
         self._ids = itertools.count(1)
         self._greeting: asyncio.Future[pb.PipeReply | None] = self._loop.create_future()
@@ -120,12 +121,12 @@ class Pipe:
         self._slots = asyncio.Semaphore(in_flight)
         self._waiting_slots = asyncio.Semaphore(self.hello.waiting_max or in_flight - in_flight // 4)
         # The time until the handshake includes TCP and TLS, so it would overstate the round trip.
-        started = self._loop.time()
+        started = monotonic()
         try:
             await self._exchange(pb.PipeRequest(ping=True), [])
         except (NotSent, Broken):
             raise unreachable(self._why_closed) from None
-        self.round_trip = self._loop.time() - started
+        self.round_trip = monotonic() - started
 
     def monitor(self, observer: Observer) -> None:
         """Starts to ping the node whenever the stream is quiet."""
@@ -223,7 +224,7 @@ class Pipe:
         self.connection.start("/hansa.v1.Admin/Topology", self._metadata, stream)
         try:
             self.connection.send(stream, b"", is_last=True)
-            await asyncio.wait([ended], timeout=timeout)
+            await wait_for_any([ended], timeout)
         finally:
             self.connection.cancel(stream)
         status = (
@@ -257,7 +258,7 @@ class Pipe:
 
     def _check_silence(self) -> None:
         assert self._observer is not None
-        delay = self._heard_at + PING_AFTER - self._loop.time()
+        delay = self._heard_at + PING_AFTER - monotonic()
         if delay <= 0:
             if self._has_pinged:
                 self._observer.on_silence()
@@ -268,7 +269,7 @@ class Pipe:
         self._timer.start(delay)
 
     def _hear(self) -> None:
-        self._heard_at, self._has_pinged = self._loop.time(), False
+        self._heard_at, self._has_pinged = monotonic(), False
         if self._observer:
             self._observer.on_bytes()
 
@@ -301,4 +302,4 @@ class Pipe:
         none_applied = status.trailers.get("hansa-unanswered") == "not-applied"
         self.close(why, pb.PipeReply(error=rejection) if none_applied else None)
         if self._observer:
-            self._observer.on_broken(self, self._loop.time() - self._opened_at)
+            self._observer.on_broken(self, monotonic() - self._opened_at)

@@ -6,8 +6,7 @@ progress, so a stall of the whole cluster moves nothing.
 
 from __future__ import annotations
 
-import time
-
+from ._clock import monotonic
 from ._router import Router
 from ._types import Receipt, StreamLevel
 from .generated import kv_pb2 as pb
@@ -28,7 +27,7 @@ class Prober:
         self._level = level
         self._moved_to: str | None = None
         self._target: str | None = None
-        self._probed_at = time.monotonic()
+        self._probed_at = monotonic()
         self._probed: set[str] = set()
 
     @property
@@ -54,7 +53,7 @@ class Prober:
 
     def delivered(self, page: pb.ChangesReply, receipt: Receipt, router: Router) -> None:
         """Decides whether the call after this page is a probe."""
-        now = time.monotonic()
+        now = monotonic()
         if self._moved_to is not None and now - self._probed_at >= RETURN_EVERY:
             self._target, self.is_probing = None, True
         elif now - self._probed_at >= PROBE_EVERY and self._is_behind(page, receipt) and not _has_data(page):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from collections.abc import Callable, Iterable
 
+from ._clock import monotonic
 from ._endpoint import Endpoint, Role, SharedState
 from ._errors import HansaError, invalid
 from ._tasks import log
+from ._timers import wait_for_any
 from ._write_health import WriteClass
 
 # A read that has no reply after this many seconds, plus its round trip, is also sent to a second endpoint.
@@ -89,7 +89,7 @@ class Router:
 
         A failed endpoint comes last but is not excluded, because a wrong guess about its health must not fail a call.
         """
-        now = time.monotonic()
+        now = monotonic()
 
         def rank(it: Endpoint, more: float = 0) -> tuple[bool, bool, bool, float]:
             failed = not it.is_healthy or (write is not None and it.writes[write].is_stalled(now))
@@ -145,11 +145,12 @@ class Router:
 
         pending = {self.shared.tasks.spawn(connect(it)) for it in self.order()}
         until: float | None = None
-        while pending and (until is None or time.monotonic() < until):
-            timeout = None if until is None else until - time.monotonic()
-            done, pending = await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        while pending and (until is None or monotonic() < until):
+            timeout = None if until is None else until - monotonic()
+            done = await wait_for_any(pending, timeout)
+            pending -= done
             connected = [endpoint for task in done if not task.cancelled() and (endpoint := task.result())]
             if any(map(is_wanted, connected)):
                 return
             if connected and until is None and patience is not None:
-                until = time.monotonic() + patience
+                until = monotonic() + patience

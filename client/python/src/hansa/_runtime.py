@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
-import time
 from collections.abc import AsyncGenerator
 
+from ._clock import monotonic
 from ._discovery import Discovery
 from ._errors import HansaError, invalid
 from ._router import Router
 from ._tasks import Place, Tasks, join
+from ._timers import TimeLimit, sleep
 
 # The time for which closing waits for acknowledgments and for the release of locks and pulled changes, in seconds.
 CLOSE_GRACE = 2.0
@@ -50,7 +51,7 @@ class Runtime:
         # Without this check, wrong credentials would look like an unreachable cluster.
         secure = any(it.address.secure for it in self.router.endpoints)
         try:
-            async with asyncio.timeout(self.shared.connect_timeout):
+            async with TimeLimit(self.shared.connect_timeout):
                 await self.shared.credentials.load(secure)
         except TimeoutError:
             raise invalid("loading the credentials took longer than `connect_timeout`: increase it", "token") from None
@@ -68,10 +69,10 @@ class Runtime:
             if self._guard and self.place.is_current:
                 self._guard = None
                 # Other generators are being closed at the same time, and may still make calls.
-                until = time.monotonic() + CLOSE_GRACE
+                until = monotonic() + CLOSE_GRACE
                 await asyncio.sleep(0)
-                while self.calls_in_flight and time.monotonic() < until:
-                    await asyncio.sleep(0.01)
+                while self.calls_in_flight and monotonic() < until:
+                    await sleep(0.01)
                 await self._close()
 
     async def close(self) -> None:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import random
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
+from ._clock import monotonic
 from ._errors import HansaError, closed, invalid
 from ._fork import ProcessId, process_id
 from ._native import start_thread
+from ._timers import TimeLimit, Timer
 
 T = TypeVar("T")
 
@@ -71,21 +74,20 @@ class SilenceTimer:
     """A timer for the silence of a node. After a pause of this process, it first gives the node time to be heard."""
 
     def __init__(self, callback: Callable[[], None]) -> None:
-        self._loop = asyncio.get_running_loop()
         self._callback = callback
-        self._handle: asyncio.TimerHandle | None = None
+        self._handle: Timer | None = None
 
     def start(self, delay: float) -> None:
-        self._handle = self._loop.call_later(delay, self._expire, self._loop.time() + delay, delay)
+        self._handle = Timer(delay, functools.partial(self._expire, monotonic() + delay, delay))
 
     def cancel(self) -> None:
         if self._handle:
             self._handle.cancel()
 
     def _expire(self, due: float, delay: float) -> None:
-        if self._loop.time() - due > PAUSED_AFTER:
+        if monotonic() - due > PAUSED_AFTER:
             # The wait is repeated only once, so that a loop that is always late still detects a dead node.
-            self._handle = self._loop.call_later(delay, self._callback)
+            self._handle = Timer(delay, self._callback)
         else:
             self._callback()
 
@@ -111,7 +113,7 @@ class Tasks:
     async def finish(self, timeout: float | None = None) -> None:
         """Waits for all tasks, including those that start in the meantime."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
+            async with TimeLimit(timeout):
                 while self._running:
                     await asyncio.wait(self._running)
 
@@ -132,14 +134,6 @@ async def join(task: asyncio.Task[T]) -> T:
     if task.cancelled():
         raise closed()
     return task.result()
-
-
-async def wait_for_event(event: asyncio.Event, timeout: float | None) -> bool:
-    """Returns whether the event was set before the timeout."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout):
-            await event.wait()
-    return event.is_set()
 
 
 async def in_thread(function: Callable[[], T]) -> T:

@@ -10,17 +10,18 @@ import contextlib
 import functools
 import inspect
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
 from . import _wire
+from ._clock import monotonic
 from ._core import Core, check_timeout
 from ._errors import HansaError, UnavailableError, invalid, naming
 from ._session_state import SessionState
 from ._signatures import checked
-from ._tasks import jitter, wait_for_event
+from ._tasks import jitter
+from ._timers import TimeLimit, wait_for_event
 from ._transact import ITEMS_MAX, Item, check_level, send
 from ._types import Data, Duration, Expiry, Field, Lookup, ReadLevel, TransactionLevel, Wish, to_bytes
 from .generated import kv_pb2 as pb
@@ -100,7 +101,7 @@ class AsyncTransaction:
 
     def __init__(self, runs: Runs) -> None:
         self._runs = runs
-        self._started = time.monotonic()
+        self._started = monotonic()
         self._rows: dict[_RowKey, _Access] = {}
         self._reads_in_flight = 0
         self._has_ended = False
@@ -227,7 +228,7 @@ class Runs:
         with naming("transaction"):
             self._level = check_level(level)
             self._timeout = core.timeout if timeout is None else check_timeout(timeout)
-        self._deadline = time.monotonic() + self._timeout
+        self._deadline = monotonic() + self._timeout
         self._id = secrets.randbits(64)
         self._conflicts = 0
         # The node that rejected the previous run, and may have reserved the rows for this run.
@@ -253,7 +254,7 @@ class Runs:
 
     async def wait(self, pending: Awaitable[T]) -> T:
         """Awaits an async function, and cancels it at the deadline. `finish` then fails, whatever the function did."""
-        limit = asyncio.timeout(self._deadline - time.monotonic())
+        limit = TimeLimit(self._deadline - monotonic())
         try:
             async with limit:
                 return await pending
@@ -285,7 +286,7 @@ class Runs:
         return is_current
 
     async def _commit(self, items: dict[_RowKey, pb.TransactItem]) -> bool:
-        started = time.monotonic()
+        started = monotonic()
         run_time = started - self._current._started
         with _naming_keyspaces([*items]), self._reporting():
             if self._has_expired:
@@ -320,7 +321,7 @@ class Runs:
             pause = jitter(min(PAUSE_MIN * 2 ** min(self._conflicts, 8), PAUSE_MAX), 0) if run_time < SLOW_RUN else 0
             self._conflicts += 1
             # A commit that starts just before the deadline usually ends with an unknown outcome.
-            if pause + min(2 * (time.monotonic() - started), self._timeout / 4) >= self._time_left():
+            if pause + min(2 * (monotonic() - started), self._timeout / 4) >= self._time_left():
                 raise self._contended()
             await wait_for_event(self._core.runtime().shared.closed, pause)
             return False
@@ -358,7 +359,7 @@ class Runs:
         return Lookup(found=reply.get.found, fence=None, **_wire.content(reply.get))
 
     def _time_left(self) -> float:
-        left = self._deadline - time.monotonic()
+        left = self._deadline - monotonic()
         if left <= 0:
             raise UnavailableError("DEADLINE_EXCEEDED", "the timeout passed before the commit: increase it")
         return min(left, self._timeout)
