@@ -52,15 +52,21 @@ class FakeNode:
         self.answers_pings = True
         self.pings = queue.SimpleQueue()
         """The pings that the node did not answer."""
+        self.keyspace_changes = []
+        self.keyspace_errors = []
+        """The outcomes of the next changes of keyspaces, each as a gRPC code, a reason and `applied`."""
         self.metadata = {}
         self.outboxes = []
         pipe = grpc.stream_stream_rpc_method_handler(
             self._pipe, pb.PipeRequest.FromString, pb.PipeReply.SerializeToString
         )
         topology = grpc.unary_unary_rpc_method_handler(lambda *_: self.topology.SerializeToString())
+        change = grpc.unary_unary_rpc_method_handler(
+            self._change_keyspaces, admin_pb2.ChangeKeyspacesRequest.FromString
+        )
         handlers = [
             grpc.method_handlers_generic_handler("hansa.v1.Kv", {"Pipe": pipe}),
-            grpc.method_handlers_generic_handler("hansa.v1.Admin", {"Topology": topology}),
+            grpc.method_handlers_generic_handler("hansa.v1.Admin", {"Topology": topology, "ChangeKeyspaces": change}),
         ]
         # Like a real node, accept any number of HTTP/2 pings.
         options = [("grpc.http2.max_ping_strikes", 0), ("grpc.so_reuseport", 0)]
@@ -74,6 +80,20 @@ class FakeNode:
 
     def next_ping(self):
         return self.pings.get(timeout=PATIENCE)
+
+    def _change_keyspaces(self, request, context):
+        def encode(number, data):
+            return bytes([number << 3 | 2, len(data)]) + data
+
+        self.keyspace_changes.append(request)
+        if self.keyspace_errors:
+            code, reason, applied = self.keyspace_errors.pop(0)
+            if reason:
+                info = encode(1, reason.encode()) + encode(3, encode(1, b"applied") + encode(2, applied.encode()))
+                detail = encode(1, b"type.googleapis.com/google.rpc.ErrorInfo") + encode(2, info)
+                context.set_trailing_metadata([("grpc-status-details-bin", encode(3, detail))])
+            context.abort(code, "rejected")
+        return b""
 
     def _pipe(self, requests, context):
         self.metadata = dict(context.invocation_metadata())

@@ -108,6 +108,12 @@ class Runner:
                 indexes = [arguments.pop("slice")] if "slice" in arguments else range(count)
                 scans = [target.scan(slice=(it, count), **arguments) for it in indexes]
                 return {"rows": [row for it in scans for row in await self.collect(it)]}
+            case "create_keyspaces":
+                specs = [hansa.KeyspaceSpec(**python_arguments(it)) for it in arguments.pop("keyspaces")]
+                await self.call(target.create_keyspaces, specs, **arguments)
+            case "list_keyspaces":
+                found = await self.call(target.list_keyspaces, **arguments)
+                return {"keyspaces": [vars(it) | {"ttl_ms": it.ttl and round(it.ttl * 1000)} for it in found]}
             case "create_index":
                 for name in arguments.keys() & {"match", "order"}:
                     arguments[name] = [hansa.IndexField(**it) for it in arguments[name]]
@@ -297,7 +303,7 @@ def python_arguments(arguments):
     converted = {}
     for name, value in arguments.items():
         if name.endswith("_ms"):
-            name, value = name.removesuffix("_ms"), value / 1000
+            name, value = name.removesuffix("_ms"), value and value / 1000
         elif name == "field":
             value = hansa.Field(**value)
         elif name == "start_after":

@@ -34,6 +34,7 @@ from ._errors import (
     UnreachableError,
 )
 from ._handlers import RetryAfter
+from ._keyspaces import KeyspaceInfo, KeyspaceSpec, KeyspaceType
 from ._lock import AsyncLock
 from ._operations import AsyncOperations
 from ._pages import AsyncItems, AsyncPages
@@ -150,6 +151,9 @@ __all__ = [
     "InvalidError",
     "Item",
     "Items",
+    "KeyspaceInfo",
+    "KeyspaceSpec",
+    "KeyspaceType",
     "Lock",
     "Lookup",
     "Lost",

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Self
 
-from . import _indexes, _wire
+from . import _indexes, _keyspaces, _wire
 from ._arguments import operation, token_bytes
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
@@ -14,6 +14,7 @@ from ._core import Core
 from ._credentials import Certs, Credentials
 from ._endpoint import SharedState
 from ._errors import invalid, naming
+from ._keyspaces import KeyspaceInfo, KeyspaceSpec
 from ._lock import AsyncLock
 from ._operations import WITHOUT_FIELDS, AsyncOperations, partition_key
 from ._router import RegionalHome, Router
@@ -33,6 +34,7 @@ from ._types import (
     to_seconds,
     token_to_text,
 )
+from .generated import admin_pb2
 from .generated import kv_pb2 as pb
 
 _WITHOUT_KEY = {"key": "follows every partition key"}
@@ -343,6 +345,40 @@ class AsyncClient(AsyncOperations):
         """Lists all consumers by name, as known to the nearest region."""
         reply, _ = await self._core.read(pb.PipeRequest(consumers=pb.ConsumersRequest()), None)
         return [_wire.consumer_status(it) for it in reply.consumers.consumers]
+
+    @operation()
+    async def create_keyspaces(self, keyspaces: Iterable[KeyspaceSpec]) -> None:
+        """Creates the keyspaces that do not exist yet, all or none. Many instances can call this at the same time.
+
+        A keyspace that exists with other settings causes `CHANGE_REFUSED`. Creating a dropped keyspace restores its
+        data. Like the other changes of keyspaces, the call is retried until the client's timeout, and its last attempt
+        can take 30 s. You can repeat it after any error.
+        """
+        create = map(_keyspaces.definition, _keyspaces.listed(AsyncClient.create_keyspaces, "keyspaces", keyspaces))
+        await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(create=list(create)))
+
+    @operation()
+    async def list_keyspaces(self) -> list[KeyspaceInfo]:
+        """Lists the keyspaces that the nearest node knows."""
+        return [_keyspaces.info(it) for it in (await _keyspaces.topology(self._core)).keyspaces]
+
+    @operation()
+    async def set_keyspace_ttl(self, name: str, ttl: Duration | None) -> None:
+        """Sets the default time to live for new writes. None removes it, which only a register keyspace allows."""
+        setting = admin_pb2.KeyspaceTtl(name=name, ttl_ms=_wire.ttl_ms(ttl))
+        await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(set_ttl=[setting]))
+
+    @operation()
+    async def drop_keyspaces(self, names: Iterable[str]) -> None:
+        """Drops keyspaces, and ignores names that do not exist. The cluster keeps their data for 24 hours."""
+        names = _keyspaces.listed(AsyncClient.drop_keyspaces, "names", names)
+        await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(drop=names))
+
+    @operation()
+    async def purge_keyspaces(self, names: Iterable[str]) -> None:
+        """Deletes keyspaces, dropped or not, with their data at once. Ignores names that do not exist."""
+        names = _keyspaces.listed(AsyncClient.purge_keyspaces, "names", names)
+        await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(purge=names))
 
     @operation()
     async def create_index(

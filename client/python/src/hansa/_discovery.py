@@ -29,7 +29,8 @@ class Discovery:
         """Fetches the topology, and keeps fetching it in the background. Fails if a node rejects the request."""
         error = await self._fetch()
         if error and _is_permanent(error):
-            raise error
+            message = f"cannot fetch the topology for discovery: {error.message}"
+            raise type(error)(error.reason, message)._with_field(error.field)
         self._shared.tasks.spawn(self._repeat(error))
 
     async def _repeat(self, error: HansaError | None) -> None:
@@ -54,7 +55,7 @@ class Discovery:
         try:
             while True:
                 if endpoint := next(candidates, None):
-                    pending[self._shared.tasks.spawn(endpoint.topology())] = endpoint
+                    pending[self._shared.tasks.spawn(endpoint.topology(self._shared.connect_timeout))] = endpoint
                 if not pending:
                     return None if has_answer else first_error
                 for task in await wait_for_any(pending, HEDGE_AFTER):

@@ -11,6 +11,9 @@ import copy
 import enum
 import math
 
+from google.protobuf.message import Message
+
+from . import _admin
 from ._clock import monotonic, wall_time
 from ._credentials import Address, Credentials
 from ._errors import HansaError, InvalidError, closed, unreachable
@@ -130,14 +133,18 @@ class Endpoint:
             self._attempt = self._shared.tasks.spawn(self._open())
         return self._attempt
 
-    async def topology(self) -> admin_pb2.TopologyReply:
+    async def topology(self, timeout: float) -> admin_pb2.TopologyReply:
+        return await self.admin("Topology", admin_pb2.TopologyRequest(), admin_pb2.TopologyReply, timeout)
+
+    async def admin(self, method: str, request: Message, reply: type[_admin.M], timeout: float) -> _admin.M:
         pipe = await self.pipe()
         try:
-            return await pipe.topology(self._shared.connect_timeout)
+            return await _admin.call(pipe.connection, pipe.metadata, method, request, reply, timeout)
         except HansaError as error:
             if error.reason != "UNAUTHENTICATED" or not self.reauthenticate(pipe):
                 raise
-        return await (await self.pipe()).topology(self._shared.connect_timeout)
+        pipe = await self.pipe()
+        return await _admin.call(pipe.connection, pipe.metadata, method, request, reply, timeout)
 
     def set_role(self, role: Role) -> None:
         """Calls in flight continue, whatever the new role is."""

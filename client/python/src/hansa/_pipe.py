@@ -19,11 +19,9 @@ from google.protobuf.message import DecodeError
 from . import _wire
 from ._clock import monotonic, wall_time
 from ._credentials import Metadata
-from ._errors import from_status, unreachable
+from ._errors import unreachable
 from ._grpc import Code, Connection, Status, Stream
 from ._tasks import SilenceTimer
-from ._timers import wait_for_any
-from .generated import admin_pb2
 from .generated import kv_pb2 as pb
 
 # The node is pinged after it has sent nothing for this many seconds.
@@ -93,7 +91,7 @@ class Pipe:
         self.round_trip = 0.0
         self.is_open = True
         self._loop = asyncio.get_running_loop()
-        self._metadata = metadata
+        self.metadata = metadata
         self._observer: Observer | None = None
         self._why_closed = ""
         self._is_retired = self._has_pinged = self._is_shutting_down = False
@@ -110,7 +108,7 @@ class Pipe:
 
     async def handshake(self) -> None:
         """Waits for the node's `Hello`, and measures the round trip. The caller limits the time."""
-        self.connection.start("/hansa.v1.Kv/Pipe", (*self._metadata, _PROGRESS), self._stream)
+        self.connection.start("/hansa.v1.Kv/Pipe", (*self.metadata, _PROGRESS), self._stream)
         greeting = await self._greeting
         if greeting is None:
             raise unreachable(self._why_closed)
@@ -215,29 +213,6 @@ class Pipe:
                 entry.reply.set_result(reply)
         if self._is_retired and not self._open:
             self.close()
-
-    async def topology(self, timeout: float) -> admin_pb2.TopologyReply:
-        """Fetches the topology over this stream's connection."""
-        replies: list[bytes] = []
-        ended: asyncio.Future[Status] = self._loop.create_future()
-        stream = Stream(replies.append, ended.set_result)
-        self.connection.start("/hansa.v1.Admin/Topology", self._metadata, stream)
-        try:
-            self.connection.send(stream, b"", is_last=True)
-            await wait_for_any([ended], timeout)
-        finally:
-            self.connection.cancel(stream)
-        status = (
-            ended.result() if ended.done() else Status(Code.DEADLINE_EXCEEDED, "no reply within the connect timeout")
-        )
-        if status.code != Code.OK:
-            message = f"cannot fetch the topology for discovery: {status.message}"
-            reason = "ACCESS_DENIED" if status.code is Code.PERMISSION_DENIED else status.code.name
-            raise from_status(status.code, reason, message, "no")
-        try:
-            return admin_pb2.TopologyReply.FromString(replies[0])
-        except (IndexError, DecodeError):
-            raise _wire.bad_reply() from None
 
     def retire(self) -> None:
         """Closes the stream once its requests in flight have ended."""

@@ -75,6 +75,54 @@ UNDO_OUTCOME_ERASED: UndoOutcome
 UNDO_OUTCOME_IRREVERSIBLE: UndoOutcome
 UNDO_OUTCOME_DEFERRED: UndoOutcome
 
+class ChangeKeyspacesRequest(_message.Message):
+    __slots__ = ("create", "drop", "purge", "set_ttl")
+    CREATE_FIELD_NUMBER: _ClassVar[int]
+    DROP_FIELD_NUMBER: _ClassVar[int]
+    PURGE_FIELD_NUMBER: _ClassVar[int]
+    SET_TTL_FIELD_NUMBER: _ClassVar[int]
+    create: _containers.RepeatedCompositeFieldContainer[KeyspaceDefinition]
+    drop: _containers.RepeatedScalarFieldContainer[str]
+    purge: _containers.RepeatedScalarFieldContainer[str]
+    set_ttl: _containers.RepeatedCompositeFieldContainer[KeyspaceTtl]
+    def __init__(self, create: _Optional[_Iterable[_Union[KeyspaceDefinition, _Mapping]]] = ..., drop: _Optional[_Iterable[str]] = ..., purge: _Optional[_Iterable[str]] = ..., set_ttl: _Optional[_Iterable[_Union[KeyspaceTtl, _Mapping]]] = ...) -> None: ...
+
+class KeyspaceDefinition(_message.Message):
+    __slots__ = ("name", "type", "ttl_ms", "default_level", "mixing", "quorum", "regions", "replicas", "shards")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MIXING_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_FIELD_NUMBER: _ClassVar[int]
+    REGIONS_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    type: str
+    ttl_ms: int
+    default_level: str
+    mixing: str
+    quorum: str
+    regions: _containers.RepeatedScalarFieldContainer[str]
+    replicas: int
+    shards: int
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., quorum: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ...) -> None: ...
+
+class KeyspaceTtl(_message.Message):
+    __slots__ = ("name", "ttl_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    ttl_ms: int
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
+
+class ChangeKeyspacesReply(_message.Message):
+    __slots__ = ("epoch",)
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    def __init__(self, epoch: _Optional[int] = ...) -> None: ...
+
 class ConfirmTimeRequest(_message.Message):
     __slots__ = ("calendar_time_ms",)
     CALENDAR_TIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -361,7 +409,7 @@ class TopologyRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class TopologyReply(_message.Message):
-    __slots__ = ("cluster_id", "epoch", "digest", "regions", "keyspaces", "default_levels_version", "configuration_version", "may_apply", "moving", "dropped", "joining", "absent", "store_bytes", "table_keyspaces")
+    __slots__ = ("cluster_id", "epoch", "digest", "regions", "keyspaces", "default_levels_version", "configuration_version", "may_apply", "moving", "dropped", "joining", "absent", "store_bytes", "table_keyspaces", "application_keyspaces")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -376,6 +424,7 @@ class TopologyReply(_message.Message):
     ABSENT_FIELD_NUMBER: _ClassVar[int]
     STORE_BYTES_FIELD_NUMBER: _ClassVar[int]
     TABLE_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    APPLICATION_KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     epoch: int
     digest: str
@@ -390,7 +439,8 @@ class TopologyReply(_message.Message):
     absent: _containers.RepeatedScalarFieldContainer[str]
     store_bytes: int
     table_keyspaces: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., digest: _Optional[str] = ..., regions: _Optional[_Iterable[_Union[RegionInfo, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceInfo, _Mapping]]] = ..., default_levels_version: _Optional[int] = ..., configuration_version: _Optional[int] = ..., may_apply: bool = ..., moving: _Optional[_Union[TopologyMove, _Mapping]] = ..., dropped: _Optional[_Iterable[_Union[DroppedKeyspace, _Mapping]]] = ..., joining: _Optional[_Iterable[_Union[RegionInfo, _Mapping]]] = ..., absent: _Optional[_Iterable[str]] = ..., store_bytes: _Optional[int] = ..., table_keyspaces: _Optional[_Iterable[str]] = ...) -> None: ...
+    application_keyspaces: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., digest: _Optional[str] = ..., regions: _Optional[_Iterable[_Union[RegionInfo, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceInfo, _Mapping]]] = ..., default_levels_version: _Optional[int] = ..., configuration_version: _Optional[int] = ..., may_apply: bool = ..., moving: _Optional[_Union[TopologyMove, _Mapping]] = ..., dropped: _Optional[_Iterable[_Union[DroppedKeyspace, _Mapping]]] = ..., joining: _Optional[_Iterable[_Union[RegionInfo, _Mapping]]] = ..., absent: _Optional[_Iterable[str]] = ..., store_bytes: _Optional[int] = ..., table_keyspaces: _Optional[_Iterable[str]] = ..., application_keyspaces: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DroppedKeyspace(_message.Message):
     __slots__ = ("name", "kept_until_ms")
