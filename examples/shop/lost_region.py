@@ -26,6 +26,7 @@ def try_to_order(session: hansa.Session) -> None:
 
 
 def main(us_east: hansa.Client, eu_central: hansa.Client) -> None:
+    shop.prepare(us_east)
     delivery = us_east.transact().put("shop-accounts", ADA, "50")
     for item in shop.PRICES:
         delivery.add("shop-stock", f"{shop.RUN}/{item}", 10)

@@ -5,6 +5,8 @@ import os
 import queue
 import secrets
 import threading
+import time
+from datetime import timedelta
 
 import hansa
 
@@ -12,10 +14,26 @@ import hansa
 RUN = secrets.token_hex(4)
 PRICES = {"cup": 8, "tea": 5, "teapot": 30}
 CART_NOTICE = "notice: your latest changes may be missing from this cart, but you can continue shopping"
+KEYSPACES = [
+    hansa.KeyspaceSpec("shop-emails", "register", mixing="strong_only"),
+    hansa.KeyspaceSpec("shop-carts", "set", ttl=timedelta(days=7)),
+    hansa.KeyspaceSpec("shop-stock", "register", mixing="strong_only"),
+    hansa.KeyspaceSpec("shop-accounts", "register", mixing="strong_only"),
+    hansa.KeyspaceSpec("shop-orders", "register", mixing="strong_only"),
+]
 
 
 class Declined(Exception):
     """The shop cannot accept an order."""
+
+
+def prepare(client: hansa.Client) -> None:
+    """Creates the keyspaces and the index, unless they exist."""
+    client.create_keyspaces(KEYSPACES)
+    match = [hansa.IndexField("/shop", "string"), hansa.IndexField("/status", "string")]
+    client.create_index("shop-orders", "by-status", match=match, order=[hansa.IndexField("sort", "string")])
+    while not any(it.name == "by-status" and it.ready for it in client.list_indexes("shop-orders")):
+        time.sleep(0.1)
 
 
 def register(client: hansa.Client, email: str, name: str) -> None:
@@ -116,6 +134,7 @@ def listen(orders: hansa.Changes, mails: queue.Queue[str]) -> None:
 
 
 def main(client: hansa.Client) -> None:
+    prepare(client)
     register(client, "ada@example.com", "Ada")
     register(client, "ada@example.com", "Eve")
 

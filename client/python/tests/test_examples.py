@@ -6,7 +6,6 @@ Each runs in its own process. Only the port numbers differ from the documents.
 import os
 import random
 import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -139,20 +138,11 @@ def test_transaction_examples_run(run):
     assert timedelta(minutes=5) < remaining < timedelta(minutes=11)
 
 
-@pytest.fixture(scope="module")
-def shop_keyspaces(demo, tmp_path_factory):
-    home = tmp_path_factory.mktemp("home")
-    for command in blocks(SHOP_README, "sh")[0].splitlines():
-        if command.startswith("hansa "):
-            arguments = [*shlex.split(command)[1:], "--endpoint", f"http://127.0.0.1:{demo + 1}", "--timeout", "60s"]
-            subprocess.run([os.environ["HANSA_BINARY"], *arguments], env={"HOME": str(home)}, check=True)
-
-
-def test_shop_prints_what_its_readme_shows(shop_keyspaces, run):
+def test_shop_prints_what_its_readme_shows(run):
     assert run((ROOT / "examples/shop/shop.py").read_text()) == blocks(SHOP_README, "text")[0]
 
 
-def test_shop_keeps_a_cart_while_a_region_is_lost(shop_keyspaces, run, tmp_path):
+def test_shop_keeps_a_cart_while_a_region_is_lost(run, tmp_path):
     shutil.copy(ROOT / "examples/shop/shop.py", tmp_path)
     assert run((ROOT / "examples/shop/lost_region.py").read_text()) == blocks(SHOP_README, "text")[1]
 
