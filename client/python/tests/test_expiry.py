@@ -61,3 +61,16 @@ def test_function_reads_the_expiry_after_its_own_writes(fakes, connect, backgrou
     ]
     sent = [(it.etag, it.keep_ttl, it.ttl_ms) for it in commit.body.items]
     assert sent == [(b"e", True, 5000), (b"", False, 60_000), (b"", False, 0)]
+
+
+def test_touch_sends_its_ttl_and_returns_the_expiry(fakes, connect, background):
+    fakes.add("eu-1")
+    client = connect()
+    call = background(client.touch, "k", "a", sort="s", ttl=90)
+    request = fakes.next()
+    assert (request.message.touch.key, request.body.sort, request.body.ttl_ms) == (b"a", b"s", 90_000)
+    request.reply(found=True, expires_at_ms=5000)
+    assert call.result() and call.result().expires_at.timestamp() == 5
+    call = background(client.touch, "k", "a")
+    fakes.next().reply()
+    assert not call.result() and call.result().expires_at is None

@@ -36,6 +36,7 @@ from ._types import (
     ReadOptions,
     Row,
     StartAfter,
+    TouchResult,
     TransactionLevel,
     WriteLevel,
     WriteOptions,
@@ -438,6 +439,25 @@ class AsyncOperations:
         """Deletes a register, siblings, or the observed increments of a counter. An absent row is not an error."""
         body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=_optional(context))
         return await self._write(pb.PipeRequest(delete=body), Effect.IDEMPOTENT, options)
+
+    @operation(WriteOptions)
+    async def touch(
+        self,
+        keyspace: str,
+        key: Data,
+        *,
+        sort: Data = b"",
+        field: Field | None = None,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> TouchResult:
+        """Keeps a register alive for at least `ttl` seconds from now, or else for the keyspace's time to live.
+
+        It never restores a deleted row, and never overrides a put or a delete. An absent row is not an error.
+        """
+        request = pb.PipeRequest(touch=pb.TouchRequest(**_row(keyspace, key, sort, field), ttl_ms=_wire.ttl_ms(ttl)))
+        reply, receipt = await self._core.write(request, self._session, Effect.IDEMPOTENT, None, **options)
+        return TouchResult(found=reply.touch.found, expires_at=_wire.time(reply.touch.expires_at_ms), receipt=receipt)
 
     # `repeat` passes this check, so that the method can explain why it does not take one.
     @operation(

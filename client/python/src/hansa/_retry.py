@@ -10,7 +10,7 @@ class Effect(enum.Enum):
 
     READ = enum.auto()
     IDEMPOTENT = enum.auto()
-    """A put, delete, add or remove."""
+    """A put, touch, delete, add or remove."""
     ONCE = enum.auto()
     """An increment or a conditional write."""
     CLEAR = enum.auto()

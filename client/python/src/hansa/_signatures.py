@@ -18,7 +18,7 @@ _RANGE = "to work on a range of rows, list them with `query`"
 _ADVICE = {
     **dict.fromkeys(("if_absent", "if_etag", "if_value"), _CONDITION),
     **dict.fromkeys(("gte", "gt", "lte", "lt", "sort_prefix", "limit", "descending"), _RANGE),
-    "ttl": "only `put`, `cas` and `atomic` take a time to live, and other writes use that of the keyspace",
+    "ttl": "only `put`, `cas`, `atomic` and `touch` take a time to live, and other writes use that of the keyspace",
     "keep_ttl": "only `put`, `cas`, `atomic` and the `add` of a transaction can keep an expiry",
     "key_prefix": "use `scan` or `partition_keys` to read several partition keys",
     "sort": "use `get` for one row, or `query` with `sort_prefix` for several",

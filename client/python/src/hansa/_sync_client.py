@@ -241,6 +241,7 @@ class Operations(_Wrapper):
     partition_keys = _iterating(AsyncOperations.partition_keys)
     put = _blocking(AsyncOperations.put)
     delete = _blocking(AsyncOperations.delete)
+    touch = _blocking(AsyncOperations.touch)
     clear = _blocking(AsyncOperations.clear)
     cas = _blocking(AsyncOperations.cas)
     increment = _blocking(AsyncOperations.increment)

@@ -318,6 +318,20 @@ class WriteResult:
 
 
 @dataclass(frozen=True, kw_only=True)
+class TouchResult:
+    """The result of a touch. It is true if the row was found."""
+
+    found: bool
+    """False if the row is absent, deleted or expired. Nothing was written then."""
+    expires_at: datetime | None
+    """None if the value never expires or was not found."""
+    receipt: Receipt
+
+    def __bool__(self) -> bool:
+        return self.found
+
+
+@dataclass(frozen=True, kw_only=True)
 class ClearResult:
     deleted: int
     """The number of deleted rows. Each element and each field is a row, and a bundle is one row."""
