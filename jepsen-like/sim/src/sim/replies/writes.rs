@@ -2,9 +2,9 @@
 //!
 //! - W1: the entry's dependencies cover the request's token. Below `strong`, they cover nothing else, except for the row of a touch. A
 //!   request that does not wait for its token may withhold the regions in which a node was unreachable. An eventual or regional write may
-//!   withhold any region.
+//!   withhold any region. A `strong` touch is exempt, because it has no entry of its own if it changes nothing.
 //! - W2: a register's value expires after the request's time to live, or else after the keyspace's. A pending jump of the clocks can
-//!   extend that time by more than a minute.
+//!   extend that time by more than a minute, and so can a touch in the same ballot.
 //! - W3: with `keeps_ttl`, a `strong` write has the expiry of a value that it can have replaced.
 //! - W4: below `strong`, a touch logs a state that another entry has, except that it expires later.
 //!
@@ -35,7 +35,10 @@ impl Comparison<'_> {
         if matches!(self.request.command, Command::Intent(..)) {
             return;
         }
-        self.check_dependencies(entries);
+        let request = self.request;
+        if request.level != Level::Strong || !matches!(request.command, Command::Touch(_)) {
+            self.check_dependencies(entries);
+        }
         let touches = entries.iter().filter(|it| it.entry.is_touch());
         for change in touches.flat_map(|it| &it.entry.changes) {
             self.check_touch(change);
@@ -128,7 +131,17 @@ impl Comparison<'_> {
         let is_extended = own > 0
             && expiry > own + CLOCK_JUMP_MS
             && self.facts.had_pending_jump(self.first_arrived_us());
-        let own = if is_extended { expiry } else { own };
+        let facts = self.facts;
+        let is_touched = |expected: u64| {
+            request.level == Level::Strong
+                && (1..expiry).contains(&expected)
+                && facts.touched_rows.contains(row)
+        };
+        let own = if is_extended || is_touched(own) {
+            expiry
+        } else {
+            own
+        };
         if !request.keeps_ttl {
             return self.require(Count::OwnExpiry, expiry == own, || {
                 format!("{state:?} does not expire at {own} ms")
@@ -152,7 +165,10 @@ impl Comparison<'_> {
                 true => it.expires_at().ms(),
                 false => own,
             };
-            let holds = replaced.iter().map(kept).any(|it| it == expiry);
+            let holds = replaced
+                .iter()
+                .map(kept)
+                .any(|it| it == expiry || is_touched(it));
             self.require(Count::KeptExpiry, holds, || {
                 format!("{state:?} has not kept the expiry of any of {replaced:?}")
             });
