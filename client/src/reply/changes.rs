@@ -189,7 +189,7 @@ pub struct Delivery {
     pub handle: Handle,
     /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// Whether an earlier delivery of the change timed out. Process such a change while the worker
+    /// Whether the change has timed out at least twice. Process such a change while the worker
     /// processes no other, so that a crash counts only against the change that caused it.
     /// [`Consumer::run`](crate::Consumer::run) does this.
     pub alone: bool,

@@ -495,14 +495,15 @@ fn consumer_makes_a_dead_letter_of_a_change_that_crashes_a_worker_on_each_node()
             clients[0].put("orders", key, "1").await.unwrap();
         }
         let (mut done, mut attempts) = (BTreeSet::new(), Vec::new());
-        for client in &clients {
+        for client in clients.iter().cycle().take(4) {
             let (mut worker, begun) = (hasty_worker(client), Instant::now());
             // The worker crashes when it gets that change, and acknowledges nothing of its last pull.
             loop {
                 assert!(begun.elapsed() < PATIENCE, "{attempts:?}");
                 let pulled = worker.pull(1000, WAIT).await.unwrap();
                 if let Some(crash) = pulled.iter().find(|it| text(it).0 == "crash") {
-                    assert!(crash.attempt == 1 || pulled.len() == 1);
+                    assert_eq!(crash.alone, crash.attempt > 2);
+                    assert!(!crash.alone || pulled.len() == 1);
                     attempts.push(crash.attempt);
                     break;
                 }
@@ -511,7 +512,7 @@ fn consumer_makes_a_dead_letter_of_a_change_that_crashes_a_worker_on_each_node()
                 worker.ack(handles, Vec::new()).await.unwrap();
             }
         }
-        assert_eq!(attempts, [1, 2, 3]);
+        assert_eq!(attempts, [1, 2, 3, 4]);
         let (mut worker, begun) = (clients[0].consumer("orders", "mails"), Instant::now());
         while done.len() < 2 || saved(&clients[0]).await.1 == 0 {
             assert!(begun.elapsed() < PATIENCE, "{done:?}");
@@ -523,6 +524,27 @@ fn consumer_makes_a_dead_letter_of_a_change_that_crashes_a_worker_on_each_node()
     let letter = cluster.json(&["kv", "scan", "dead", "mails"]);
     let letter: Json = serde_json::from_str(letter["value"].as_str().unwrap()).unwrap();
     assert_eq!(letter["change"]["key"], "crash");
+}
+
+#[test]
+fn consumer_does_not_repeat_finished_changes_when_a_worker_moves_to_another_region() {
+    let cluster = Cluster::start(SHAPE);
+    run(&cluster, "consumer create mails orders --slices 1");
+    let clients = [0, 1].map(|it| cluster.client(it));
+    cluster.runtime.block_on(async {
+        // The job must be late only after the node has noticed that the pulls have stopped.
+        let killed = clients[0].consumer("orders", "mails");
+        let mut killed = killed.answer_within(Duration::from_secs(8));
+        clients[0].put("orders", "long", "1").await.unwrap();
+        hold(&mut killed, 1).await;
+        clients[0].put("orders", "short", "1").await.unwrap();
+        take(&mut killed, 1).await;
+        clients[0].put("orders", "short", "2").await.unwrap();
+        let taken = take(&mut clients[1].consumer("orders", "mails"), 2).await;
+        let taken: BTreeSet<_> = taken.iter().map(text).collect();
+        let wanted = [("long", "1"), ("short", "2")].map(|it| (it.0.to_owned(), it.1.to_owned()));
+        assert_eq!(taken, BTreeSet::from(wanted));
+    });
 }
 
 #[test]

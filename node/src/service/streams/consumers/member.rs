@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{select_all, try_join_all};
+use hansa_consistency::clock::Now;
 use hansa_consistency::limits::DEADLINE_DEFAULT_MS;
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::unstable::Reason;
@@ -305,7 +306,8 @@ impl Service {
                     .windows
                     .retain(|number, _| held.iter().any(|it| it.0 == *number));
                 for (number, it) in &state.windows {
-                    stored.save(&me, *number, it.progress(), it.is_surplus && !it.is_out());
+                    let gives_back = it.is_surplus && it.is_settled(now.monotonic);
+                    stored.save(&me, *number, it.progress(), gives_back);
                 }
                 let is_old = now.monotonic >= state.saved_at + IDLE_RENEWAL_AFTER;
                 is_due =
@@ -330,7 +332,7 @@ impl Service {
                 }
             }
             member.send_modify(|state| {
-                state.hold(&me, &stored);
+                state.hold(&me, &stored, now);
                 if is_due && step == LeaseStep::Renew {
                     // Shorten the local lease by a margin, so that this node stops delivering before other nodes consider the lease
                     // expired. This holds unless the clock skew exceeds the margin.
@@ -425,8 +427,8 @@ impl MemberState {
     }
 
     fn next_lease_step(&self, now: Duration) -> LeaseStep {
-        let is_out = self.windows.values().any(Window::is_out);
-        if self.pulls > 0 || is_out || now <= self.last_call_at + CONSUMER_RENEWED_EVERY {
+        let is_settled = self.windows.values().all(|it| it.is_settled(now));
+        if self.pulls > 0 || !is_settled || now <= self.last_call_at + CONSUMER_RENEWED_EVERY {
             LeaseStep::Renew
         } else if self.windows.values().any(|it| it.expects_late_answer(now)) {
             LeaseStep::Suspend
@@ -442,14 +444,14 @@ impl MemberState {
     }
 
     /// Keeps or creates a window for each slice that this node holds, and drops the other windows.
-    fn hold(&mut self, me: &str, stored: &Stored) {
+    fn hold(&mut self, me: &str, stored: &Stored, now: Now) {
         let mut old = std::mem::take(&mut self.windows);
         let tries = Some(stored.spec.tries).filter(|_| !stored.spec.dead_letters.is_empty());
         for (number, is_surplus) in stored.held_by(me) {
             let saved = &stored.slices[number as usize].progress;
             let new = || Window::new(rand::random(), saved.clone(), tries);
             let mut window = old.remove(&number).unwrap_or_else(new);
-            window.is_surplus = is_surplus;
+            (window.is_surplus, window.clock) = (is_surplus, now);
             self.windows.insert(number, window);
         }
         (self.run, self.retries) = (stored.run, stored.retries);

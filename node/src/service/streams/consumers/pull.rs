@@ -410,15 +410,16 @@ impl MemberState {
         }
     }
 
+    /// The choice is random, so that a change that workers keep releasing does not hold back the others.
     fn hand_out_alone(&mut self, now: Duration, wanted: &PullOptions) -> Option<v1::Delivery> {
-        let due = self.windows.iter().filter_map(|(slice, window)| {
-            let (number, change) = window.due_alone(now).next()?;
-            Some((change.hlc, *slice, number))
-        });
-        let (_, slice, number) = due.min()?;
+        let mut due = Vec::new();
+        for (slice, window) in &self.windows {
+            due.extend(window.due_alone(now).map(|it| (*slice, it.0)));
+        }
+        let (slice, number) = due.into_iter().min_by_key(|_| rand::random::<u64>())?;
         self.lone_turns = self.lone_turns.saturating_sub(1);
         let window = self.windows.get_mut(&slice)?;
-        window.hand_out(number, wanted.id, now + wanted.answer)
+        window.hand_out(number, wanted.id, now, now + wanted.answer)
     }
 
     /// Takes the oldest change of each key, oldest first across all slices, so that no key starves. Later changes of those
@@ -438,7 +439,7 @@ impl MemberState {
                 break;
             }
             let window = self.windows.get_mut(&slice);
-            deliveries.extend(window.and_then(|it| it.hand_out(number, wanted.id, until)));
+            deliveries.extend(window.and_then(|it| it.hand_out(number, wanted.id, now, until)));
             heads.push((slice, number));
         }
         for (slice, head) in heads {
@@ -455,7 +456,7 @@ impl MemberState {
                 });
             let followers: Vec<u64> = fitting.collect();
             for number in followers {
-                deliveries.extend(window.hand_out(number, wanted.id, until));
+                deliveries.extend(window.hand_out(number, wanted.id, now, until));
             }
         }
         self.lone_turns = deliveries.len();
@@ -485,10 +486,12 @@ mod tests {
             ..v1::ChangesReply::default()
         };
         window.add_page(page, None);
-        for number in 1..=5 {
-            window.hand_out(number, 0, Duration::ZERO);
+        for _ in 0..2 {
+            for number in 1..=5 {
+                window.hand_out(number, 0, Duration::ZERO, Duration::ZERO);
+            }
+            assert!(window.expire(Duration::ZERO));
         }
-        assert!(window.expire(Duration::ZERO));
         let mut state = MemberState::default();
         state.lease_until = Duration::MAX;
         state.windows.insert(0, window);

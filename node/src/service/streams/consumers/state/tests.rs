@@ -1,6 +1,6 @@
 //! Tests of a consumer's delivery and leases while its members and workers join, fail and leave. A *member* is a node that holds some
 //! *slices* (subsets of the shards), and a *worker* is a client that pulls changes from a member. `tests/parking.rs` covers parked
-//! changes, `tests/deadlines.rs` covers timeouts, and `tests/followers.rs` covers pulls with several changes of one key.
+//! changes, `tests/deadlines.rs` covers timeouts and handovers, and `tests/followers.rs` covers pulls with several changes of one key.
 
 mod deadlines;
 mod followers;
@@ -58,7 +58,7 @@ fn pull(window: &mut Window, now: Duration) -> Vec<(Handle, u64)> {
     let due = window.due(now).chain(window.due_alone(now));
     let due: Vec<u64> = due.map(|it| it.0).collect();
     let out = due.into_iter();
-    let out = out.map(|it| window.hand_out(it, 0, now + 10 * SECOND).unwrap());
+    let out = out.map(|it| window.hand_out(it, 0, now, now + 10 * SECOND).unwrap());
     out.map(|it| (it.handle.parse().unwrap(), it.change.unwrap().hlc))
         .collect()
 }

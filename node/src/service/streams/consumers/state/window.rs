@@ -6,23 +6,24 @@
 //! failures, and a failing key does not block other keys. All times are on the monotonic clock.
 //!
 //! Read this file first, then `window/retries.rs` for acknowledgements and retries, `window/deadlines.rs` for timeouts, `window/tries.rs`
-//! for counting tries across holders, `window/followers.rs` for delivering several changes of a key at once, and `window/parking.rs` for
-//! moving the cursor past failing keys.
+//! for counting tries across holders, `window/followers.rs` for delivering several changes of a key at once, `window/parking.rs` for
+//! moving the cursor past failing keys, and `window/handover.rs` for giving the slice to another node.
 
 mod deadlines;
 mod followers;
+mod handover;
 mod parking;
 mod retries;
 mod tries;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::clock::Hlc;
+use hansa_consistency::clock::{Hlc, Now};
 use hansa_proto::v1;
 use prost::Message as _;
 
@@ -98,8 +99,12 @@ struct OpenChange {
     source: ChangeOrigin,
     /// The number of deliveries, without those that were released or recalled.
     attempt: u32,
-    /// Whether one of the attempts does not count as a try, because it timed out and was not delivered alone.
-    has_free_try: bool,
+    /// The number of attempts that have timed out.
+    timeouts: u32,
+    /// The end of the pause after the last failure.
+    retry_at: Duration,
+    /// The time of the last delivery.
+    delivered_at: Duration,
     /// The number of all deliveries.
     delivery: u32,
     /// The ID of the pull that received the last delivery, or 0 if that pull had no ID.
@@ -130,14 +135,16 @@ pub(crate) struct Window {
     keys: HashMap<Bytes, VecDeque<u64>>,
     /// The state of the oldest change of each key.
     turns: BTreeMap<u64, DeliveryState>,
-    /// The changes that are delivered alone, because an earlier delivery timed out.
-    lone: BTreeSet<u64>,
+    /// The time of the last failure or timeout.
+    failed_at: Duration,
+    /// A recent reading of both clocks. It converts the times of retries to and from the Unix times that are saved.
+    pub(crate) clock: Now,
     /// The progress that the slice would have if all changes read so far were done. Its tries belong to changes that an earlier holder
     /// delivered, and that this window has not read yet.
     pub(crate) read: Progress,
     /// Whether the window has reached the end of the stream once. The remaining tries in `read` are then no longer saved.
     has_caught_up: bool,
-    /// Set if the member holds more than its share of the slices and must give up this one. The window then delivers no more changes.
+    /// Set if the member holds more than its share of the slices and must give up this one.
     pub(crate) is_surplus: bool,
     /// Whether the window contains the changes that an earlier holder of the slice parked.
     is_restored: bool,
@@ -159,7 +166,8 @@ impl Window {
             bytes: 0,
             keys: HashMap::new(),
             turns: BTreeMap::new(),
-            lone: BTreeSet::new(),
+            failed_at: Duration::ZERO,
+            clock: Now::default(),
             has_caught_up: false,
             is_restored: saved.parked.is_none(),
             stopped_at: None,
@@ -208,43 +216,49 @@ impl Window {
     fn add(&mut self, change: v1::Change, source: ChangeOrigin) {
         self.numbered += 1;
         self.bytes += change.encoded_len();
-        let of_key = self.keys.entry(change.key.clone()).or_default();
-        if of_key.is_empty() || DiskRules::of_process().broken(DiskMutant::KeyOvertaken) {
-            self.turns
-                .insert(self.numbered, DeliveryState::Due(Duration::ZERO));
-        }
-        of_key.push_back(self.numbered);
-        let open = OpenChange {
+        let mut open = OpenChange {
             change,
             source,
             attempt: 0,
-            has_free_try: false,
+            timeouts: 0,
+            retry_at: Duration::ZERO,
+            delivered_at: Duration::ZERO,
             delivery: 0,
             pull: 0,
             follower: None,
         };
+        self.inherit_tries(&mut open);
+        let of_key = self.keys.entry(open.change.key.clone()).or_default();
+        if of_key.is_empty() || DiskRules::of_process().broken(DiskMutant::KeyOvertaken) {
+            self.turns
+                .insert(self.numbered, DeliveryState::Due(open.retry_at));
+        }
+        of_key.push_back(self.numbered);
         self.open.insert(self.numbered, open);
-        self.inherit_tries(self.numbered);
     }
 
     /// The changes that can be delivered now in a batch, oldest first, with their numbers.
     pub(crate) fn due(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
-        let turns = self.turns.iter();
-        let due = turns.filter(move |it| self.is_due(it.1, now) && !self.lone.contains(it.0));
-        due.filter_map(|(number, _)| Some((*number, &self.open.get(number)?.change)))
+        let due = self.all_due(now).filter(|it| !it.1.is_alone());
+        due.map(|(number, open)| (number, &open.change))
     }
 
     /// The changes that can be delivered now but only alone, oldest first, with their numbers.
     pub(crate) fn due_alone(&self, now: Duration) -> impl Iterator<Item = (u64, &v1::Change)> {
-        self.lone.iter().filter_map(move |number| {
-            let (turn, open) = (self.turns.get(number)?, self.open.get(number)?);
-            self.is_due(turn, now).then_some((*number, &open.change))
-        })
+        let due = self.all_due(now).filter(|it| it.1.is_alone());
+        due.map(|(number, open)| (number, &open.change))
     }
 
-    fn is_due(&self, turn: &DeliveryState, now: Duration) -> bool {
-        !self.is_surplus
-            && matches!(turn, DeliveryState::Due(at) | DeliveryState::Late(at) if *at <= now)
+    fn all_due(&self, now: Duration) -> impl Iterator<Item = (u64, &OpenChange)> {
+        let is_paused = now < self.paused_until();
+        self.turns
+            .iter()
+            .filter_map(move |(number, turn)| match turn {
+                DeliveryState::Due(at) | DeliveryState::Late(at) if *at <= now && !is_paused => {
+                    Some((*number, self.open.get(number)?))
+                }
+                _ => None,
+            })
     }
 
     /// Delivers a change to the pull with the ID `pull`. The change must be acknowledged by `until`.
@@ -254,17 +268,16 @@ impl Window {
         &mut self,
         number: u64,
         pull: u64,
+        now: Duration,
         until: Duration,
     ) -> Option<v1::Delivery> {
         if matches!(self.turns.get(&number), Some(DeliveryState::Late(_))) {
-            // The followers have timed out with this change. In another batch, they would probably time out again.
-            let followers = self.delivered_after(number);
-            self.lone.extend(followers);
-            self.recall_after(number);
+            self.time_out_followers(number);
         }
         let open = self.open.get_mut(&number)?;
         open.attempt = open.attempt.saturating_add(1);
         (open.delivery, open.pull) = (open.delivery.saturating_add(1), pull);
+        open.delivered_at = now;
         open.follower = match self.turns.get_mut(&number) {
             Some(turn) => {
                 *turn = DeliveryState::Out(until);
@@ -281,7 +294,7 @@ impl Window {
             handle: handle.to_string(),
             attempt: open.attempt,
             change: Some(open.change.clone()),
-            alone: self.lone.contains(&number),
+            alone: open.is_alone(),
         })
     }
 
@@ -323,22 +336,13 @@ impl Window {
 
     /// The next time at which a change becomes due or a delivery times out.
     pub(crate) fn next_turn(&self) -> Option<Duration> {
+        let paused_until = self.paused_until();
         let moment = |turn: &DeliveryState| match turn {
-            DeliveryState::Due(at) | DeliveryState::Late(at) if !self.is_surplus => Some(*at),
+            DeliveryState::Due(at) | DeliveryState::Late(at) => Some(paused_until.max(*at)),
             DeliveryState::Out(until) => Some(*until),
             _ => None,
         };
         self.turns.values().filter_map(moment).min()
-    }
-
-    /// Whether a delivery is waiting for its acknowledgement, or a dead letter is being written. The member then keeps the slice, because
-    /// the next holder would deliver that change again.
-    pub(crate) fn is_out(&self) -> bool {
-        self.turns.values().any(|it| match it {
-            DeliveryState::Out(_) => true,
-            DeliveryState::Dead(_) | DeliveryState::Revived => self.read.trouble.is_empty(),
-            DeliveryState::Due(_) | DeliveryState::Late(_) => false,
-        })
     }
 
     /// The dead letters that must be written or deleted.
@@ -390,7 +394,6 @@ impl Window {
         }
         let change = self.open.remove(&number)?.change;
         self.turns.remove(&number);
-        self.lone.remove(&number);
         self.bytes -= change.encoded_len();
         let next = self.keys.get_mut(&change.key).and_then(|it| {
             it.pop_front();

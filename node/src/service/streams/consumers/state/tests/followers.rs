@@ -11,7 +11,7 @@ fn pull_with_followers(window: &mut Window, now: Duration, most: usize) -> Vec<(
     for head in heads {
         let followers: Vec<u64> = window.followers(head).take(most).map(|it| it.0).collect();
         for number in followers {
-            let delivery = window.hand_out(number, 0, now + 10 * SECOND).unwrap();
+            let delivery = window.hand_out(number, 0, now, now + 10 * SECOND).unwrap();
             pulled.push((delivery.handle.parse().unwrap(), number - 1));
         }
     }
@@ -60,20 +60,23 @@ fn failed_change_is_retried_alone_and_its_followers_are_redelivered() {
 }
 
 #[test]
-fn followers_of_a_late_delivery_are_redelivered_alone_without_using_a_try() {
+fn followers_of_a_late_delivery_are_redelivered_singly_without_using_a_try() {
     let mut window = window_of_one_key(3, Some(1));
     let first = pull_with_followers(&mut window, Duration::ZERO, 9);
     let again = pull_with_followers(&mut window, 10 * SECOND, 9);
     assert_eq!(numbers(&again), [0]);
     assert!(!window.answer(first[1].0, 10 * SECOND, None));
     assert!(!window.extend(first[2].0, 60 * SECOND));
-    assert!(window.expire(20 * SECOND));
+    assert_eq!(pull(&mut window, 20 * SECOND).len(), 1);
+    assert!(window.expire(30 * SECOND));
     let dead: Vec<_> = window.letter_writes().collect();
     assert_eq!(dead.len(), 1);
     window.finish(&dead[0]);
-    let next = window.hand_out(2, 0, 30 * SECOND).unwrap();
-    assert_eq!((next.attempt, next.alone), (1, true));
+    let next = window.hand_out(2, 0, Duration::ZERO, 30 * SECOND).unwrap();
+    assert_eq!((next.attempt, next.alone), (2, false));
     assert_eq!(window.followers(2).count(), 0);
+    assert!(window.expire(30 * SECOND));
+    assert_eq!(window.letter_writes().count(), 0);
 }
 
 #[test]
@@ -107,7 +110,13 @@ fn released_follower_does_not_use_a_try() {
     window.release(pulled[1].0);
     assert!(window.answer(pulled[0].0, SECOND, None));
     assert!(!window.is_out());
-    assert_eq!(window.hand_out(2, 0, 20 * SECOND).unwrap().attempt, 1);
+    assert_eq!(
+        window
+            .hand_out(2, 0, Duration::ZERO, 20 * SECOND)
+            .unwrap()
+            .attempt,
+        1
+    );
 }
 
 #[test]
@@ -120,7 +129,7 @@ fn redelivered_dead_letter_is_never_batched_with_other_changes_of_its_key() {
     for (handle, _) in pulled {
         assert!(window.answer(handle, SECOND, None));
     }
-    assert!(window.hand_out(3, 0, 2 * SECOND).is_some());
+    assert!(window.hand_out(3, 0, Duration::ZERO, 2 * SECOND).is_some());
     assert_eq!(window.followers(3).count(), 0);
 }
 

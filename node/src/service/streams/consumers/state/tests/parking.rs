@@ -66,7 +66,7 @@ fn parking_lets_the_position_advance_and_keeps_the_changes_for_the_next_holder()
 
     let mut window = take_over(&saved, &snapshots);
     window.add_page(page(9..10), None);
-    assert_eq!(work(&mut window, SECOND, u64::MAX), [0, 3, 6, 9]);
+    assert_eq!(work(&mut window, 2 * SECOND, u64::MAX), [0, 3, 6, 9]);
     let saved = window.progress();
     assert_eq!((number_of(&saved.place), saved.parked), (10, None));
 }
@@ -161,7 +161,13 @@ fn released_delivery_does_not_count_as_a_try() {
     window.add_page(page(0..1), None);
     let (first, _) = pull(&mut window, SECOND)[0];
     window.release(first);
-    assert_eq!(window.hand_out(1, 42, 5 * SECOND).unwrap().attempt, 1);
+    assert_eq!(
+        window
+            .hand_out(1, 42, Duration::ZERO, 5 * SECOND)
+            .unwrap()
+            .attempt,
+        1
+    );
     // Neither a repeated release nor the cancellation of another pull affects the new delivery.
     window.release(first);
     window.release_pull(41);
@@ -172,5 +178,11 @@ fn released_delivery_does_not_count_as_a_try() {
         (window.letter_writes().count(), window.progress().failing),
         (0, 0)
     );
-    assert_eq!(window.hand_out(1, 0, 20 * SECOND).unwrap().attempt, 1);
+    assert_eq!(
+        window
+            .hand_out(1, 0, Duration::ZERO, 20 * SECOND)
+            .unwrap()
+            .attempt,
+        1
+    );
 }

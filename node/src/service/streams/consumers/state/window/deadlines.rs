@@ -2,13 +2,28 @@
 //! acknowledge or extend the delivery until another pull has received the change.
 //!
 //! A worker that crashes or stalls misses the deadlines of all changes that it holds, and the node cannot tell which change was the cause.
-//! So the first timeout of a change does not use up a try. From then on, the change is delivered *alone*, as the only change of its pull,
-//! and every timeout counts.
+//! So the first two timeouts of a change do not use up a try. One timeout usually means that a worker was killed, so the change returns in
+//! an ordinary batch. After the second, it is delivered *alone*, as the only change of its pull, and every timeout counts.
 
 use std::time::Duration;
 
-use super::{DeliveryState, Follower, Handle, Window};
+use super::{DeliveryState, Follower, Handle, OpenChange, Window};
 use crate::limits::CONSUMER_LATE_MAX;
+
+/// The number of timeouts after which a change is delivered alone.
+const FREE_TIMEOUTS: u32 = 2;
+
+impl OpenChange {
+    pub(super) fn is_alone(&self) -> bool {
+        self.timeouts >= FREE_TIMEOUTS
+    }
+
+    /// The attempts that count as tries, including one that is still out.
+    pub(super) fn tries(&self) -> u32 {
+        self.attempt
+            .saturating_sub(self.timeouts.min(FREE_TIMEOUTS))
+    }
+}
 
 impl Window {
     /// Marks the deliveries that were not acknowledged in time. Returns whether there were any.
@@ -18,8 +33,9 @@ impl Window {
         let late: Vec<u64> = late.map(|it| *it.0).collect();
         for number in &late {
             if let Some(open) = self.open.get_mut(number) {
-                open.has_free_try |= self.lone.insert(*number);
+                open.timeouts = open.timeouts.saturating_add(1);
             }
+            self.failed_at = now;
             if self.is_out_of_tries(*number) {
                 self.fail(*number, now, "the change was not acknowledged in time");
             } else {
@@ -28,6 +44,16 @@ impl Window {
         }
         self.read.late += late.len() as u64;
         !late.is_empty()
+    }
+
+    /// Recalls the followers of a late change. Their attempt counts as timed out, so that they do not form the same batch again.
+    pub(super) fn time_out_followers(&mut self, number: u64) {
+        for later in self.delivered_after(number) {
+            if let Some(open) = self.open.get_mut(&later) {
+                open.follower = Some(Follower::Recalled);
+                open.timeouts = open.timeouts.saturating_add(1);
+            }
+        }
     }
 
     /// Whether a worker may still acknowledge a late delivery.
@@ -44,10 +70,14 @@ impl Window {
             return false;
         };
         match (self.turns.get_mut(&handle.number), &mut open.follower) {
-            (Some(turn @ (DeliveryState::Out(_) | DeliveryState::Late(_))), _) => {
+            (Some(DeliveryState::Out(deadline)), _) | (None, Some(Follower::Out(deadline))) => {
+                *deadline = until;
+            }
+            (Some(turn @ DeliveryState::Late(_)), _) => {
+                // The attempt continues, and must not count twice if it times out again.
+                open.timeouts = open.timeouts.saturating_sub(1);
                 *turn = DeliveryState::Out(until);
             }
-            (None, Some(Follower::Out(deadline))) => *deadline = until,
             _ => return false,
         }
         for later in self.delivered_after(handle.number) {

@@ -30,12 +30,12 @@ pub(super) enum Follower {
 }
 
 impl Window {
-    /// The changes that may be delivered together with the head `number`, oldest first. The head must be in its first attempt:
-    /// a change that has failed is retried alone, and so is a redelivered dead letter.
+    /// The changes that may be delivered together with the head `number`, oldest first. All must be in their first attempt:
+    /// a change that has failed or timed out is the only change of its key in a pull, and so is a redelivered dead letter.
     pub(crate) fn followers(&self, number: u64) -> impl Iterator<Item = (u64, &v1::Change)> {
         let is_new = |it: &OpenChange| !matches!(it.source, ChangeOrigin::Letter(_));
         let head = self.open.get(&number);
-        let head = head.filter(|it| it.attempt == 1 && is_new(it) && !self.lone.contains(&number));
+        let head = head.filter(|it| it.attempt == 1 && is_new(it));
         let of_key = head.and_then(|it| self.keys.get(&it.change.key));
         of_key
             .into_iter()
@@ -43,7 +43,7 @@ impl Window {
             .skip(1)
             .map_while(move |number| {
                 let open = self.open.get(number).filter(|it| is_new(it))?;
-                (!self.lone.contains(number)).then_some((*number, &open.change))
+                (open.attempt == 0).then_some((*number, &open.change))
             })
     }
 
@@ -74,6 +74,7 @@ impl Window {
     pub(super) fn promote(&mut self, number: u64) -> bool {
         let is_delivered = |it: &mut Follower| !matches!(it, Follower::Recalled);
         let open = self.open.get_mut(&number);
+        let retry_at = open.as_ref().map_or(Duration::ZERO, |it| it.retry_at);
         let turn = match open.and_then(|it| it.follower.take_if(is_delivered)) {
             Some(Follower::Done) => return true,
             Some(Follower::Failed(again, why)) => {
@@ -81,7 +82,7 @@ impl Window {
                 return false;
             }
             Some(Follower::Out(until)) => DeliveryState::Out(until),
-            Some(Follower::Recalled) | None => DeliveryState::Due(Duration::ZERO),
+            Some(Follower::Recalled) | None => DeliveryState::Due(retry_at),
         };
         self.turns.insert(number, turn);
         false

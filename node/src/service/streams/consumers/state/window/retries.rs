@@ -25,6 +25,9 @@ impl Window {
         let [first, longest] = CONSUMER_PAUSES;
         let doubled = first.saturating_mul(1 << open.attempt.saturating_sub(1).min(20));
         let failed = failed.map(|(pause, why)| (now + pause.unwrap_or(doubled).min(longest), why));
+        if failed.is_some() {
+            self.failed_at = now;
+        }
         match (&open.follower, failed) {
             (None, _) => {}
             // This delivery was cancelled, because an earlier change of the same key failed or did not reach a worker. The change will be
@@ -57,9 +60,7 @@ impl Window {
     /// Whether the change becomes a dead letter if its current attempt fails.
     pub(super) fn is_out_of_tries(&self, number: u64) -> bool {
         let found = self.open.get(&number).zip(self.tries);
-        found.is_some_and(|(open, tries)| {
-            open.attempt.saturating_sub(u32::from(open.has_free_try)) >= tries
-        })
+        found.is_some_and(|(open, tries)| open.tries() >= tries)
     }
 
     pub(super) fn fail(&mut self, number: u64, again: Duration, why: &str) {
@@ -67,6 +68,9 @@ impl Window {
             true => DeliveryState::Dead(why.to_owned()),
             false => DeliveryState::Due(again),
         };
+        if let Some(open) = self.open.get_mut(&number) {
+            open.retry_at = again;
+        }
         self.turns.insert(number, turn);
         self.recall_after(number);
     }
