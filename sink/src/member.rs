@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use hansa_client::{ChangeKind, Client, Consumer, ConsumerSpec, Delivery, Failed};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use crate::connect::ConnectionOptions;
 use crate::event;
@@ -32,12 +32,9 @@ use gate::Gate;
 /// How long a pull waits for a change. It equals the wait of the SDK's change streams.
 const WAIT: Duration = Duration::from_secs(10);
 
-/// Added to the sink's timeout to get the acknowledgment timeout. It covers `REGROUP_TIME`, and the transit of the
-/// pull's reply and of the acknowledgment.
+/// Added to the sink's timeout to get the acknowledgment timeout. It covers the transit of the pull's reply and of the
+/// acknowledgment.
 const ANSWER_MARGIN: Duration = Duration::from_secs(5);
-
-/// The longest time that a worker spends on collecting changes that have timed out.
-const REGROUP_TIME: Duration = Duration::from_secs(2);
 
 /// The longest time between pulls during an outage. After 5 s without a pull, a node gives up its slices and forgets which
 /// changes after the saved position are done. A sink that is throttled regularly would then repeat the same changes forever.
@@ -237,7 +234,7 @@ impl<D: Destination> Member<D> {
                 Some(Duration::ZERO) if sends_probes => PROBE_CHOICES,
                 Some(_) => 1,
             };
-            let mut deliveries = match self.pull(&mut consumer, max, wait).await {
+            let mut deliveries = match consumer.pull(max, wait).await {
                 Ok(deliveries) => deliveries,
                 Err(error) => {
                     self.pause_after(error).await?;
@@ -278,39 +275,6 @@ impl<D: Destination> Member<D> {
                 Some(_) => self.release(&consumer, deliveries).await?,
             }
         }
-    }
-
-    /// Pulls up to `max` changes.
-    ///
-    /// After a kill, the unfinished changes time out, and the node returns only one of them for each pull. Delivering thousands of
-    /// changes singly would stall the sink, so the worker regroups them. A change that has been tried more often may be the cause of the
-    /// crashes, and starts no group. The exception is the choice of a probe, which must not always be the same change.
-    async fn pull(
-        &self,
-        consumer: &mut Consumer,
-        max: u32,
-        wait: Duration,
-    ) -> Result<Vec<Delivery>, hansa_client::Error> {
-        let is_probe = self.gate.pause().is_some();
-        let may_regroup = |it: &Delivery| it.alone && (it.attempt <= 2 || is_probe);
-        let mut deliveries = consumer.pull(max, wait).await?;
-        let (generation, due) = (consumer.generation(), Instant::now() + REGROUP_TIME);
-        while deliveries.len() < max as usize && deliveries.last().is_some_and(may_regroup) {
-            let next = consumer.pull(max - deliveries.len() as u32, Duration::ZERO);
-            // The worker's next pull reports an error that lasts.
-            let Ok(Ok(more)) = timeout_at(due, next).await else {
-                break;
-            };
-            if consumer.generation() != generation {
-                // A rewind has invalidated the earlier deliveries.
-                return Ok(more);
-            }
-            if more.is_empty() {
-                break;
-            }
-            deliveries.extend(more);
-        }
-        Ok(deliveries)
     }
 
     /// Delivers the changes, and reports their verdicts to the node.
