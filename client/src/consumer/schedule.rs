@@ -125,7 +125,7 @@ impl Schedule {
         let is_stale = |it: &mut Delivery| it.handle.deadline() <= limit;
         let stale: Vec<Delivery> = self.waiting.extract_if(.., is_stale).collect();
         let with_verdict = |it: Delivery| {
-            let verdict = match it.alone && !self.is_key_free(&it) {
+            let verdict = match it.attempt > 1 && !self.is_key_free(&it) {
                 true => Verdict::Failed {
                     after: None,
                     why: "an earlier attempt of the change is still running".to_owned(),
@@ -143,6 +143,11 @@ impl Schedule {
 
     pub(super) fn take_running(&mut self) -> Vec<Handle> {
         self.running.drain().map(|(_, it)| it.handle).collect()
+    }
+
+    /// The number of running handlers that have passed their deadline.
+    pub(super) fn overdue(&self, now: Instant) -> usize {
+        self.running.len() - self.timely(now).count()
     }
 
     /// The number of changes to pull now, which may be 0.
@@ -288,13 +293,18 @@ mod tests {
         let (mut schedule, now) = (Schedule::new(2, TIMEOUT), Instant::now());
         pull(&mut schedule, now, &["hung"], false);
         start_all(&mut schedule, now);
+        assert_eq!([now, now + TIMEOUT].map(|it| schedule.overdue(it)), [0, 1]);
         let now = now + TIMEOUT;
-        pull(&mut schedule, now, &["hung"], true);
+        pull(&mut schedule, now, &["hung", "hung"], false);
+        schedule.waiting[0].attempt = 2;
         assert!(start_all(&mut schedule, now).is_empty());
         assert_eq!(schedule.demand(now), 1);
         pull(&mut schedule, now, &["other"], true);
         assert_eq!(start_all(&mut schedule, now), ["other"]);
         let stale = schedule.take_stale(now + WAIT_MAX);
-        assert!(matches!(stale[..], [(_, Verdict::Failed { .. })]));
+        assert!(matches!(
+            stale[..],
+            [(_, Verdict::Failed { .. }), (_, Verdict::Released)]
+        ));
     }
 }

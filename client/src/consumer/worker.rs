@@ -46,6 +46,7 @@ pub(super) struct Worker<'a> {
     requests: JoinSet<Result<(), (Error, Verdicts)>>,
     paused_until: Instant,
     warnings: Throttle,
+    overdue_warnings: Throttle,
     /// Set when the worker begins to stop.
     ending: Option<Result<(), Error>>,
 }
@@ -62,6 +63,7 @@ impl<'a> Worker<'a> {
             requests: JoinSet::new(),
             paused_until: Instant::now(),
             warnings: Throttle::default(),
+            overdue_warnings: Throttle::default(),
             ending: None,
         }
     }
@@ -85,6 +87,7 @@ impl<'a> Worker<'a> {
                 self.keys.insert(task.id(), key);
             }
             self.send_extensions(now);
+            self.warn_if_overdue(now);
             if now >= self.paused_until {
                 self.send_verdicts();
                 self.send_pull(now);
@@ -112,6 +115,17 @@ impl<'a> Worker<'a> {
 
     fn has_reported(&self) -> bool {
         self.unsent.is_empty() && self.requests.is_empty()
+    }
+
+    fn warn_if_overdue(&self, now: Instant) {
+        let count = self.schedule.overdue(now);
+        if count > 0 && self.overdue_warnings.allows_warning() {
+            let consumer = &self.consumer.acks.consumer;
+            tracing::warn!(
+                "consumer `{consumer}`: {count} handler(s) are still running after their deadline, \
+                 so their changes may be delivered again; extend slow jobs, or raise `answer_within`"
+            );
+        }
     }
 
     fn send_pull(&mut self, now: Instant) {
