@@ -111,7 +111,12 @@ pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Cod
         }
     };
     let told = json!({"consumer": name, "done": done});
-    output.either(&told, &format!("consumer {name}: {done}\n"))?;
+    // The reply does not say whether the consumer is new.
+    let remark = match args.command {
+        ConsumerCommand::Create(_) => ", or already existed and keeps its position",
+        _ => "",
+    };
+    output.either(&told, &format!("consumer {name}: {done}{remark}\n"))?;
     Ok(Code::Ok)
 }
 
