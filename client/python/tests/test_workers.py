@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import queue
 import signal
+import sys
 import threading
 
 import grpc
@@ -190,13 +191,31 @@ def test_change_that_cannot_start_is_released(node, running, handlers):
         assert node.accept(1).done == ["a"]
 
 
-def test_lone_delivery_fails_while_its_earlier_attempt_hangs(node, running, handlers):
+@pytest.mark.parametrize("alone", [False, True])
+def test_retry_fails_while_its_earlier_attempt_hangs(node, running, handlers, alone):
     with running(concurrency=2, ack_timeout=1):
         node.pull().reply(deliveries=[delivery("a1", "a")])
         finish = handlers.started("a1")
-        node.pull().reply(deliveries=[delivery("a2", "a", alone=True)])
+        node.pull().reply(deliveries=[delivery("a2", "a", attempt=2, alone=alone)])
         (failed,) = node.accept(1).failed
         assert (failed.handle, failed.why) == ("a2", "an earlier attempt of the change is still running")
+        node.pull().reply(deliveries=[delivery("next", "a")])
+        assert node.accept(1).released == ["next"]
+        finish()
+        node.accept(1)
+
+
+def test_hung_handler_causes_one_warning(node, running, handlers, caplog, monkeypatch):
+    monkeypatch.setattr("hansa._deadlines.WARN_EVERY", PATIENCE)
+    with running(concurrency=2, ack_timeout=1):
+        node.pull().reply(deliveries=[delivery("a1", "a")])
+        finish = handlers.started("a1")
+        eventually(lambda: caplog.messages, "a warning")
+        # The release takes several ticks, each of which could warn again.
+        node.pull().reply(deliveries=[delivery("a2", "a")])
+        node.accept(1)
+        (warning,) = caplog.messages
+        assert warning.startswith("consumer `c`: 1 handlers are still running after their deadline")
         finish()
         node.accept(1)
 
@@ -235,6 +254,54 @@ def test_closing_the_client_ends_the_run(node, connect, background, concurrency)
     client.close()
     with pytest.raises(hansa.HansaError):
         run.result(PATIENCE)
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_exit_fails_the_change_and_ends_the_run(node, connect, background, concurrency, is_async):
+    async def handler(_):
+        sys.exit(3)
+
+    async def main():
+        async with hansa.AsyncClient(node.fake.url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
+            await client.consumer("k", "c").run(handler, concurrency=concurrency)
+
+    def serve():
+        node.pull().reply(deliveries=[delivery("a")])
+        return node.accept(1)
+
+    served = background(serve)
+    with pytest.raises(SystemExit, match="3"):
+        if is_async:
+            asyncio.run(main())
+        else:
+            connect().consumer("k", "c").run(lambda _: sys.exit(3), concurrency=concurrency)
+    assert [(it.handle, it.why) for it in served.result().failed] == [("a", "SystemExit: 3")]
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_handler_that_cancels_itself_fails_and_the_run_continues(
+    node, connect, background, handlers, patient, is_async
+):
+    async def handler(delivery):
+        if delivery.handle == "a":
+            asyncio.current_task().cancel()
+            await asyncio.sleep(0)
+        raise OSError
+
+    async def main():
+        async with hansa.AsyncClient(node.fake.url, timeout=PATIENCE, connect_timeout=PATIENCE) as client:
+            await client.consumer("k", "c").run(handler, stop=handlers.stop)
+
+    if is_async:
+        run = background(asyncio.run, main())
+    else:
+        run = background(connect().consumer("k", "c").run, lambda it: asyncio.run(handler(it)), stop=handlers.stop)
+    node.pull().reply(deliveries=[delivery(it) for it in "ab"])
+    total = node.accept(2)
+    handlers.stop.set()
+    run.result(PATIENCE)
+    assert [it.why for it in total.failed] == ["CancelledError: ", "OSError: "]
 
 
 def test_interrupt_releases_the_change_of_the_callers_thread(node, connect, background, patient):

@@ -76,6 +76,7 @@ class Dispatcher:
         """A moving average of the handlers' times."""
         self._changed = asyncio.Event()
         self._warnings = Throttle()
+        self._overdue_warnings = Throttle()
         self._main: asyncio.Task[None] | None = None
         self._pulling: asyncio.Task[None] | None = None
         self._sending: asyncio.Task[None] | None = None
@@ -139,6 +140,7 @@ class Dispatcher:
         if self._stop is not None and self._stop.is_set():
             self.is_stopping = True
         self._collect(now)
+        self._warn_if_overdue(now)
         if self._unsent and not self._sending:
             self._sending = runtime.cleanup.spawn(self._send_results())
         for job in self._running:
@@ -164,10 +166,20 @@ class Dispatcher:
         while self._waiting and (self.is_stopping or now - self._waiting[0].received >= self._patience):
             job = self._waiting.pop(0)
             is_blocked = any(it.delivery.change.key == job.delivery.change.key for it in self._running)
-            if job.delivery.alone and is_blocked and not self.is_stopping:
+            if job.delivery.attempt > 1 and is_blocked and not self.is_stopping:
                 # A release does not use up a try, so a change whose handler hangs would never become a dead letter.
                 job.outcome = Failed(job.delivery, "an earlier attempt of the change is still running")
             self._unsent.append(job)
+
+    def _warn_if_overdue(self, now: float) -> None:
+        if (overdue := len(self._running) - len(self._active(now))) and self._overdue_warnings.allows():
+            log.warning(
+                "consumer `%s`: %d handlers are still running after their deadline, so their changes can be delivered "
+                "again. Unless they hang, call `extend` or raise `ack_timeout` (%g s).",
+                self.name,
+                overdue,
+                self._timeout,
+            )
 
     def _dismiss_handlers(self) -> None:
         while self._idle:

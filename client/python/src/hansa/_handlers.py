@@ -17,6 +17,9 @@ from ._types import Delivery, Duration, Failed, to_seconds
 WHY_BYTES_MAX = 1024
 # The longest delay before the next try, in seconds.
 DELAY_MAX = 300.0
+# The worker continues after a handler raises one of these. Any other exception, such as SystemExit, also ends it.
+# A handler gets a CancelledError of its own if it awaits a task that was cancelled.
+SURVIVABLE = (Exception, asyncio.CancelledError)
 
 
 class RetryAfter(Exception):
@@ -47,6 +50,11 @@ def _failure(dispatcher: Dispatcher, delivery: Delivery, error: BaseException) -
 
 
 async def run_in_tasks(dispatcher: Dispatcher, handler: Callable[[Delivery], Awaitable[object]]) -> None:
+    # A handler can cancel its own task, so only the caller's task shows that `run` was cancelled.
+    caller = asyncio.current_task()
+    assert caller is not None
+    earlier_cancellations = caller.cancelling()
+
     async def handle(job: Job) -> None:
         try:
             if not inspect.isawaitable(work := handler(job.delivery)):
@@ -54,10 +62,11 @@ async def run_in_tasks(dispatcher: Dispatcher, handler: Callable[[Delivery], Awa
                 return
             await work
             job.outcome = "done"
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - it becomes the result
-            # A handler also gets a CancelledError if it awaits a task that was cancelled.
-            if not ((task := asyncio.current_task()) and task.cancelling()):
+        except BaseException as error:
+            if not isinstance(error, KeyboardInterrupt) and caller.cancelling() <= earlier_cancellations:
                 job.outcome = _failure(dispatcher, job.delivery, error)
+            if not isinstance(error, SURVIVABLE):
+                raise
         finally:
             job.has_ended = True
 
@@ -89,8 +98,12 @@ def run_in_threads(dispatcher: Dispatcher, handler: Callable[[Delivery], object]
                 dispatcher.fail(TypeError(message))
                 return
             job.outcome = "done"
-        except Exception as error:  # noqa: BLE001 - it becomes the result
-            job.outcome = _failure(dispatcher, job.delivery, error)
+        except BaseException as error:
+            # A SystemExit may come from a signal handler, but a release would let a job end every worker forever.
+            if not isinstance(error, KeyboardInterrupt):
+                job.outcome = _failure(dispatcher, job.delivery, error)
+            if not isinstance(error, SURVIVABLE):
+                raise
         finally:
             job.has_ended = True
 
