@@ -98,6 +98,7 @@ export class Worker {
         await nextTurn();
         this.#releaseStale();
         this.#extendOwed();
+        this.#warnIfOverdue();
         this.#managePull();
         await nextTurn();
         this.#startHandlers();
@@ -137,6 +138,15 @@ export class Worker {
     return [...this.#running.values()].filter(({ lease }) => now < (lease.owed ?? lease.deadline));
   }
 
+  #warnIfOverdue(): void {
+    const overdue = this.#running.size - this.#active().length;
+    if (overdue === 0) return;
+    const text =
+      `${overdue} handler(s) are still running after their deadline, so their changes can be delivered again: ` +
+      "unless they hang, call `extend` or raise `answerWithinMs`";
+    this.setup.acks.warnRarely("HANSA_HANDLER_OVERDUE", text);
+  }
+
   #isStale(job: Job): boolean {
     return this.#isStopping || performance.now() - job.arrivedAt >= this.#holdMs;
   }
@@ -145,15 +155,16 @@ export class Worker {
     const stale = new Set(this.#waiting.filter((it) => this.#isStale(it)));
     // The handlers are slower than measured. Without the reset, a hung worker would keep taking changes from the others.
     if ([...stale].some((it) => !this.#running.has(it.key))) this.#meanMs = Infinity;
-    // A release uses no try, so a change whose handler hangs would never become a dead letter.
-    const isHung = (it: Job) => stale.has(it) && it.delivery.alone === true && this.#running.has(it.key);
-    if (!this.#isStopping) this.#giveBack(isHung, { outcome: "failed", why: STILL_RUNNING });
-    this.#giveBack((it) => stale.has(it), { outcome: "released" });
+    this.#giveBack((it) => stale.has(it));
   }
 
   /** Reports a result for waiting changes without starting them. */
-  #giveBack(isChosen: (job: Job) => boolean, result: Omit<Result, "delivery">): void {
-    for (const { delivery } of this.#waiting.filter(isChosen)) this.#report({ delivery, ...result });
+  #giveBack(isChosen: (job: Job) => boolean): void {
+    for (const { delivery, key } of this.#waiting.filter(isChosen)) {
+      // A release uses no try, so a change whose handler hangs would never become a dead letter.
+      const isHung = delivery.attempt > 1 && this.#running.has(key) && !this.#isStopping;
+      this.#report(isHung ? { delivery, outcome: "failed", why: STILL_RUNNING } : { delivery, outcome: "released" });
+    }
     this.#waiting = this.#waiting.filter((it) => !isChosen(it));
   }
 
@@ -200,7 +211,7 @@ export class Worker {
       if (this.#running.has(job.key)) continue;
       if (job.delivery.alone) {
         // If this change crashes the process, no other change may be lost with it.
-        this.#giveBack((it) => it !== job, { outcome: "released" });
+        this.#giveBack((it) => it !== job);
         if (this.#active().length === 0 && this.#results.size === 0 && !this.#pulling) void this.#handle(job);
         return;
       }

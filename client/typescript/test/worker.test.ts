@@ -30,7 +30,7 @@ async function setUp(t: TestContext, answerWithinMs?: number) {
     onAck: (request: Request, ack: AckRequest) => request.succeed({ extended: ack.extensions.length }),
     sent: (field: "done" | "released") => world.acks.flatMap((it) => it[field]),
     nextPull: () => eventually(() => open.shift() ?? assert.fail("no pull")),
-    /** Answers the next pull. A handle's first letter is its key, and `!` marks it as alone. Returns the pull's `max`. */
+    /** Answers the next pull, and returns its `max`. */
     async deliver(...handles: string[]) {
       const pull = await world.nextPull();
       pull.succeed(deliveries(...handles));
@@ -60,9 +60,11 @@ async function setUp(t: TestContext, answerWithinMs?: number) {
   return world;
 }
 
+/** A handle's first letter is its key. `+` marks a second attempt, and `!` a third attempt that must run alone. */
 function deliveries(...handles: string[]) {
   const change = (handle: string) => ({ kind: ChangeKind.PUT, key: Buffer.from(handle.slice(0, 1)) });
-  return { deliveries: handles.map((it) => ({ handle: it, attempt: 1, alone: it.endsWith("!"), change: change(it) })) };
+  const tries = (handle: string) => ({ attempt: 2 + "+!".indexOf(handle.slice(-1)), alone: handle.endsWith("!") });
+  return { deliveries: handles.map((it) => ({ handle: it, ...tries(it), change: change(it) })) };
 }
 
 const becomes = (actual: () => unknown, expected: unknown) => eventually(() => assert.deepEqual(actual(), expected));
@@ -208,6 +210,20 @@ describe("run", TIMEOUT, () => {
     });
     const stopped = worker.stop();
     await Promise.all([worker.finish("a"), worker.finish("b!"), stopped]);
+  });
+
+  test("a hung handler causes one warning, and fails its retry but not its key's next change", async (t) => {
+    const world = await setUp(t, 1000);
+    const worker = world.run(2);
+    await world.deliver("a");
+    await becomes(() => world.warnings.length, 1);
+    await world.deliver("a+");
+    await becomes(() => world.acks.flatMap((it) => it.failed).map((it) => it.handle), ["a+"]);
+    await world.deliver("a2");
+    await becomes(() => world.sent("released"), ["a2"]);
+    assert.equal(world.warnings.length, 1);
+    assert.match(world.warnings.join(), /^HANSA_HANDLER_OVERDUE: consumer `c`.* 1 handler/);
+    await Promise.all([worker.finish("a"), worker.stop()]);
   });
 
   test("temporary errors are retried, and a permanent error ends the worker after its handlers", async (t) => {
