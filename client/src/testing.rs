@@ -35,8 +35,8 @@ use crate::keyspaces::KeyspaceSpec;
 
 /// A client and empty keyspaces for one test.
 ///
-/// The keyspaces get a random prefix, so tests can run in parallel, also in several processes. Dropping this value purges them, and
-/// blocks until that is done. It never purges any other keyspace.
+/// The keyspaces get a random prefix, so tests can run in parallel, also in several processes. Dropping this value deletes their
+/// consumers, purges them, and blocks until that is done. It never purges any other keyspace.
 #[derive(Debug)]
 #[must_use = "dropping the database purges its keyspaces"]
 pub struct TestDatabase {
@@ -110,7 +110,7 @@ impl Drop for TestDatabase {
         // The test's runtime may be blocked by this call, or may have ended.
         let purged = thread::scope(|scope| scope.spawn(|| purge(endpoint, &names)).join());
         if let Ok(Err(error)) = purged {
-            eprintln!("cannot purge the test keyspaces {names:?} at {endpoint}: {error}");
+            eprintln!("cannot clean up the test keyspaces {names:?} at {endpoint}: {error}");
         }
     }
 }
@@ -119,12 +119,27 @@ async fn connect(endpoint: &str) -> Result<Client, Error> {
     Client::builder().endpoint_list(endpoint).build().await
 }
 
-/// Purges keyspaces on a new runtime.
+/// Deletes the consumers of keyspaces and purges the keyspaces, on a new runtime.
 fn purge(endpoint: &str, names: &[&str]) -> Result<(), Error> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().build();
     let runtime = runtime.map_err(|error| Error::unreachable(error.to_string()))?;
-    runtime.block_on(async { connect(endpoint).await?.purge_keyspaces(names).await })
+    runtime.block_on(async {
+        let client = connect(endpoint).await?;
+        let deleted = delete_consumers(&client, names).await;
+        client.purge_keyspaces(names).await.and(deleted)
+    })
+}
+
+/// A consumer outlives its keyspace, and would keep its name from the next test.
+async fn delete_consumers(client: &Client, keyspaces: &[&str]) -> Result<(), Error> {
+    for consumer in client.consumers().await? {
+        let spec = consumer.spec.as_ref();
+        if spec.is_some_and(|it| keyspaces.contains(&it.keyspace.as_str())) {
+            client.delete_consumer(&consumer.name).await?;
+        }
+    }
+    Ok(())
 }
 
 fn check_clock_runs() -> Result<(), Error> {

@@ -25,7 +25,7 @@ export interface TestDatabaseOptions {
 
 type Cleanup = () => Promise<unknown>;
 
-/** A client and empty keyspaces for one test. Closing it purges these keyspaces, and never any other. */
+/** A client and empty keyspaces for one test. Closing it purges only these keyspaces and their consumers. */
 export class TestDatabase {
   readonly #cleanups: Cleanup[];
 
@@ -59,7 +59,7 @@ export class TestDatabase {
       // Other calls would retry for longer than a test framework waits, and hide the cause.
       if (admin.endpoints().every((it) => it.down)) await admin.listKeyspaces({ deadlineMs: 1000 });
       if (fixedNames) await claim(admin, names, cleanups);
-      cleanups.push(() => admin.purgeKeyspaces(names));
+      cleanups.push(() => purge(admin, names));
       await admin.createKeyspaces(specs).catch((error: unknown) => {
         if (error instanceof HansaError && error.applied === "no") cleanups.pop();
         throw error;
@@ -76,7 +76,7 @@ export class TestDatabase {
     return this.prefix + name;
   }
 
-  /** Closes the client and purges the keyspaces. */
+  /** Closes the client, deletes the keyspaces' consumers and purges the keyspaces. */
   close(): Promise<void> {
     return cleanUp(this.#cleanups.splice(0));
   }
@@ -101,6 +101,17 @@ async function claim(admin: Client, names: string[], cleanups: Cleanup[]): Promi
   if (taken.length === 0) return;
   const advice = "Create them only through `TestDatabase`, or purge them if a killed test has left them";
   throw invalid(`these keyspaces already exist, and were left unchanged: ${taken.join(", ")}. ${advice}`);
+}
+
+async function purge(admin: Client, names: string[]): Promise<void> {
+  // A consumer outlives its keyspace, and would keep its name from the next test.
+  try {
+    for (const { name, spec } of await admin.consumers()) {
+      if (names.includes(spec.keyspace)) await admin.deleteConsumer(name);
+    }
+  } finally {
+    await admin.purgeKeyspaces(names);
+  }
 }
 
 /** Runs all steps in reverse order, and then throws the first error. */

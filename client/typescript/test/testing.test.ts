@@ -45,6 +45,18 @@ test("concurrent tests get empty keyspaces, which are purged afterward", TIMEOUT
   assert.ok((await client.listKeyspaces()).every((it) => !it.name.endsWith("visits")));
 });
 
+test("only the consumers of a test's keyspaces are deleted", TIMEOUT, async () => {
+  await using closed = await TestDatabase.create(VISITS);
+  await using open = await TestDatabase.create(VISITS);
+  await closed.client.createConsumer(`${closed.prefix}mails`, { keyspace: closed.keyspace("visits") });
+  await open.client.createConsumer(`${open.prefix}mails`, { keyspace: open.keyspace("visits") });
+  await closed.close();
+  assert.deepEqual(
+    (await open.client.consumers()).map((it) => it.name),
+    [`${open.prefix}mails`],
+  );
+});
+
 test("processes can share an endpoint, also with fixed names", TIMEOUT, async () => {
   const code = `for (const fixedNames of [false, true, true]) {
     const db = await TestDatabase.create(${JSON.stringify(VISITS)}, { fixedNames });

@@ -9,7 +9,7 @@ use std::{env, fs};
 
 use futures_util::future::try_join_all;
 use hansa_client::testing::TestDatabase;
-use hansa_client::{Client, Consistency, KeyspaceSpec, KeyspaceType};
+use hansa_client::{Client, Consistency, ConsumerSpec, KeyspaceSpec, KeyspaceType};
 use rustix::process::{Signal, getpid, kill_process};
 
 use crate::dev::Dev;
@@ -63,6 +63,8 @@ async fn test_databases_are_separate_and_purge_only_their_own_keyspaces() {
             assert!(got.await.unwrap().bytes().is_none());
             let put = client.put(&keyspace, "ada", "Lyon");
             put.level(Consistency::Strong).await.unwrap();
+            let spec = ConsumerSpec::new(&keyspace);
+            client.create_consumer(&keyspace, &spec).await.unwrap();
         }
         return;
     }
@@ -70,6 +72,8 @@ async fn test_databases_are_separate_and_purge_only_their_own_keyspaces() {
     let dev = Dev::start(folder.path(), "");
     let client = connect(&dev).await;
     client.create_keyspaces(&profiles()).await.unwrap();
+    let spec = ConsumerSpec::new("profiles");
+    client.create_consumer("kept", &spec).await.unwrap();
     let before = names(&client).await;
     assert_passed(&run_again(
         "test_databases_are_separate_and_purge_only_their_own_keyspaces",
@@ -77,6 +81,9 @@ async fn test_databases_are_separate_and_purge_only_their_own_keyspaces() {
         &[("HANSA_TEST_ENDPOINT", dev.field("endpoint"))],
     ));
     assert_eq!(names(&client).await, before);
+    let consumers = client.consumers().await.unwrap();
+    let consumers: Vec<String> = consumers.into_iter().map(|it| it.name).collect();
+    assert_eq!(consumers, ["kept"]);
 }
 
 #[tokio::test]
