@@ -23,9 +23,8 @@ use crate::replica::Replica;
 use crate::replica::pending::Job;
 use crate::replica::replies::context_of;
 
-const LOST: &str = "a region lost its disk and its most recently acknowledged writes, which this session may have seen; \
-                    read any data that you depend on again. This error is reported once, and the session remains \
-                    usable";
+const LOST: &str = "recent writes that this session may have seen were lost in a disk failure, an eviction or a forced removal; \
+                    read any data that you depend on again. This error is reported once, and the session remains usable";
 
 /// The error that reports a loss. The session continues with `context`.
 pub(super) fn session_lost(context: Context) -> Refusal {
@@ -88,6 +87,19 @@ impl Replica {
             && self.beyond_gaps(&request.context).is_none()
         {
             *context = beyond;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn session_lost_names_every_cause_of_a_gap() {
+        let message = session_lost(Context::new()).message;
+        for cause in ["disk", "eviction", "forced removal"] {
+            assert!(message.contains(cause), "{message}");
         }
     }
 }
