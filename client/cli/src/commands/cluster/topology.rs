@@ -76,6 +76,8 @@ struct NodeTopology {
     /// The unreachable nodes that a rebalancing has stopped waiting for.
     absent: Vec<String>,
     store_bytes: u64,
+    /// The reason why the disk does not accept writes, or an empty string.
+    disk_trouble: String,
     dropped: Vec<DroppedKeyspace>,
     /// The keyspaces that hold DynamoDB tables or their definitions, if the node serves that API.
     table_keyspaces: Vec<String>,
@@ -200,6 +202,7 @@ impl RunningTopology {
             let Ok(reply) = reply else { continue };
             let keyspaces = reply.keyspaces.iter();
             let tuned = keyspaces.filter(|it| it.default_level != it.topology_level);
+            let status = cluster.statuses.iter().find(|it| it.node == node);
             let its = NodeTopology {
                 described: described(&reply),
                 pool: fleet(&reply),
@@ -207,6 +210,7 @@ impl RunningTopology {
                 may_apply: reply.may_apply,
                 moving: reply.moving.clone(),
                 store_bytes: reply.store_bytes,
+                disk_trouble: status.map(|it| it.disk_trouble.clone()).unwrap_or_default(),
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
                 table_keyspaces: reply.table_keyspaces.clone(),

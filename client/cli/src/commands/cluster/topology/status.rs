@@ -95,14 +95,15 @@ pub(super) fn stage(moving: &TopologyMove) -> String {
 
 /// Explains why a node has not finished the current stage, based on the progress that the node itself reports.
 fn why(running: &RunningTopology, node: &str) -> String {
-    match running.by_node.get(node).map(|its| its.moving.as_ref()) {
-        Some(Some(its)) if its.shards_left > 0 => progress(its),
-        Some(Some(_)) => {
+    let report = running.by_node.get(node);
+    match report.map(|its| (its.moving.as_ref(), &its.disk_trouble)) {
+        Some((Some(its), disk_trouble)) if its.shards_left > 0 => progress(its, disk_trouble),
+        Some((Some(_), _)) => {
             "the node is not voting yet, or the other nodes have not yet learned that it finished \
              this stage"
                 .to_owned()
         }
-        Some(None) => "the node has not received the change yet".to_owned(),
+        Some((None, _)) => "the node has not received the change yet".to_owned(),
         None => {
             "the node is not responding to this command; check that it is running and can reach \
              the other nodes"
@@ -112,18 +113,38 @@ fn why(running: &RunningTopology, node: &str) -> String {
 }
 
 /// Describes the progress of a node that has shards left in the current stage.
-fn progress(moving: &TopologyMove) -> String {
+fn progress(moving: &TopologyMove, disk_trouble: &str) -> String {
     let (shards, copied) = (moving.shards_left, size(moving.bytes_copied as f64));
     let missing = match &*moving.stage {
         "moved" => " (they lack the last writes or the change history)",
         _ => "",
     };
-    format!("{shards} shards are still incomplete on this node, {copied} copied so far{missing}")
+    let stopped = match disk_trouble {
+        "" => String::new(),
+        why => format!("; copying has stopped: {why}"),
+    };
+    format!(
+        "{shards} shards are still incomplete on this node, {copied} copied so far{missing}{stopped}"
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::{TopologyMove, progress, stage};
+
+    #[test]
+    fn status_says_that_a_full_disk_has_stopped_a_copy() {
+        let moving = TopologyMove {
+            shards_left: 2,
+            ..TopologyMove::default()
+        };
+        assert!(progress(&moving, "").ends_with("copied so far"));
+        let text = progress(&moving, "the disk is full");
+        assert!(
+            text.ends_with("; copying has stopped: the disk is full"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn status_names_the_change_history_in_the_last_stage() {
@@ -133,7 +154,7 @@ mod tests {
                 shards_left: 2,
                 ..TopologyMove::default()
             };
-            for text in [stage(&moving), progress(&moving)] {
+            for text in [stage(&moving), progress(&moving, "")] {
                 assert_eq!(text.contains("change history"), name == "moved", "{text}");
             }
         }
