@@ -86,6 +86,8 @@ pub struct Health {
     is_site: bool,
     /// Whether a responding node reaches a majority of regions. Regions can be up and still be cut off from each other.
     has_majority: bool,
+    /// Whether every voter reports that its disk does not accept writes.
+    rejects_all_writes: bool,
     /// Whether `narrowest` covers all keyspaces, so that regions that vote on none of them do not matter.
     knows_all_keyspaces: bool,
 }
@@ -150,8 +152,14 @@ impl Health {
             .filter(|it| spare_of(it) < spare_of(&current))
             .unwrap_or(&current);
         let (all, up) = count_regions(voters);
+        let has_disk_trouble = |node: &str| {
+            members
+                .iter()
+                .any(|it| it.node == node && !it.disk_trouble.is_empty())
+        };
         Health {
             has_majority,
+            rejects_all_writes: !voters.is_empty() && voters.keys().copied().all(has_disk_trouble),
             knows_all_keyspaces: membership
                 .newest
                 .is_some_and(|it| it.keyspaces.iter().any(|it| it.quorum.is_some())),
@@ -192,6 +200,9 @@ impl Health {
                 false => "is not fully available",
             };
             return format!("the edge site {state}");
+        }
+        if self.rejects_all_writes {
+            return "no node can write to its disk: writes are refused at every level".to_owned();
         }
         let (up, all) = (self.regions_up, self.regions);
         let mut there = format!("{up} of {all} regions are up");

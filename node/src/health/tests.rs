@@ -231,6 +231,19 @@ fn a_node_with_a_failed_disk_is_down_and_has_not_just_started() {
 }
 
 #[test]
+fn summary_reports_that_writes_are_refused_only_if_every_disk_is_full() {
+    let mut full = says(0, &[1, 2]).1.unwrap();
+    full.disk_trouble = "the disk is full".to_owned();
+    let summary = |reply| Health::of(&[(String::new(), Ok(reply))], STALE).can_lose();
+    assert!(summary(full.clone()).starts_with("2 of 3 regions are up"));
+    full.peers.clear();
+    assert_eq!(
+        summary(full),
+        "no node can write to its disk: writes are refused at every level"
+    );
+}
+
+#[test]
 fn drained_nodes_serve_no_clients() {
     let drained = |own: usize, reached: &[usize]| {
         let (url, reply) = says(own, reached);
