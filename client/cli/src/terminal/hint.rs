@@ -63,8 +63,8 @@ pub(crate) fn quoted(word: &str) -> String {
 const ANEW: &str = "to start a new session; no data is lost, but the new session is not guaranteed to see what \
      the old session read and wrote";
 
-/// The next step when a different consistency level would succeed.
-fn of_level(reason: &str, hansa: &str) -> Option<String> {
+/// The next step when a different consistency level would succeed. `call` is the SDK method that failed.
+fn of_level(reason: &str, call: &str, hansa: &str) -> Option<String> {
     Some(match reason {
         "STRONG_ONLY" => {
             "this keyspace accepts only strong writes: repeat the write with --level strong"
@@ -73,6 +73,8 @@ fn of_level(reason: &str, hansa: &str) -> Option<String> {
         "LEVEL_NOT_SUPPORTED" => {
             "repeat the command with a --level that this operation supports".to_owned()
         }
+        // A stream has no bound. It waits for a restore, a copy of its history or a silent node, and the error says which.
+        "TOO_STALE" if matches!(call, "changes" | "pull") => return None,
         "TOO_STALE" | "TOO_FAR" => format!(
             "read with --level eventual, or raise the bound if --level has one; \
                  `{hansa} status` shows the round-trip times"
@@ -327,7 +329,7 @@ pub(crate) fn next_step(error: &Error, doing: &str) -> String {
         .map(|time| format!(" in {} ms", time.as_millis()));
     let after = after.unwrap_or_default();
     let reason = error.reason();
-    let next = of_session(reason, &after).or_else(|| of_level(reason, &hansa));
+    let next = of_session(reason, &after).or_else(|| of_level(reason, error.call(), &hansa));
     if let Some(next) = next.or_else(|| of_value(reason, &hansa)) {
         return next;
     }
@@ -517,6 +519,13 @@ mod tests {
         std::fs::write(manifest, "").unwrap();
         assert_eq!(repository(&program), Some(folder.path()));
         assert_eq!(repository(&folder.path().join("bin/hansa")), None);
+    }
+
+    #[test]
+    fn hint_for_too_stale_suggests_another_level_only_for_reads() {
+        let hint = |call| of_level("TOO_STALE", call, "hansa");
+        assert!(hint("get").unwrap().contains("--level eventual"));
+        assert_eq!((hint("changes"), hint("pull")), (None, None));
     }
 
     #[test]
