@@ -59,8 +59,8 @@ pub(crate) struct SingleUseId {
 pub(crate) enum Swap {
     /// The write was applied, and has given the row this etag.
     Done(Bytes, v1::ReplyHeader),
-    /// The row has another version, which is given if it could be read.
-    Stale(Option<(Observed, v1::ReplyHeader)>),
+    /// The row has another version, which is given with its session token if it could be read.
+    Stale(Option<(Observed, Bytes)>),
 }
 
 /// The size of a version's value.
@@ -358,10 +358,6 @@ fn outcome_of(result: std::result::Result<(Bytes, v1::ReplyHeader), Failure>) ->
         etag: row.etag,
         expires_at: Hlc::from_ms(row.expires_at_ms),
     };
-    let header = v1::ReplyHeader {
-        level: Level::Strong.into(),
-        session_token: Bytes::copy_from_slice(&failure.session_token),
-        ..Default::default()
-    };
-    Ok(Swap::Stale(Some((version, header))))
+    let token = Bytes::copy_from_slice(&failure.session_token);
+    Ok(Swap::Stale(Some((version, token))))
 }

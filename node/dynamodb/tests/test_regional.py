@@ -1,6 +1,7 @@
 """Tables in the keyspace `dynamodb-regional`."""
 
 import functools
+from concurrent.futures import ThreadPoolExecutor
 
 import boto3
 from nodes import Cluster, eventually
@@ -34,6 +35,19 @@ def test_region_serves_conditional_writes_and_transactions_alone(tmp_path, key):
         assert outcome(eu.put_item, **put) == "ConditionalCheckFailedException"
         eu.transact_write_items(TransactItems=[{"Put": put | {"Item": key | item(r=it)}} for it in (1, 2)])
         assert eu.scan(TableName=table, ConsistentRead=True)["Count"] == 3
+
+
+def test_update_that_loses_a_race_with_a_delete_names_level_regional(tmp_path, key):
+    with Cluster(tmp_path, more_nodes=["eu-2"]) as cluster, ThreadPoolExecutor(1) as pool:
+        eu, other = cluster.client(), cluster.client("eu-2")
+        table = create_table(eu, Tags=REGIONAL)
+        for number in range(100):
+            # An item that was contended would get a transaction instead of a compare-and-set.
+            row = key | item(r=number)
+            other.put_item(TableName=table, Item=row | item(n=1))
+            deleted = pool.submit(other.delete_item, TableName=table, Key=row)
+            updated = eu.update_item(TableName=table, Key=row, UpdateExpression="REMOVE n")
+            assert [level(updated), level(deleted.result())] == ["regional"] * 2
 
 
 def test_later_write_wins_although_it_changes_nothing_in_its_region(tmp_path, key):

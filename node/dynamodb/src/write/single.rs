@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::earlier::{SWAPS_MAX, request_id};
@@ -30,6 +31,19 @@ pub(super) async fn commit_blindly(
         .set(&mutation.address, new.clone(), Duration::ZERO)
         .await?;
     Ok((Images { old: None, new }, header))
+}
+
+/// The header for the version that a failed compare-and-set has reported.
+fn confirmed_header(mutation: &Mutation, session_token: Bytes) -> ReplyHeader {
+    let level = match mutation.table.is_regional {
+        true => Level::Regional,
+        false => Level::Strong,
+    };
+    ReplyHeader {
+        level: level.into(),
+        session_token,
+        ..ReplyHeader::default()
+    }
 }
 
 /// Evaluates a mutation on the local value, and commits it with a compare-and-set. A strong read confirms a mutation that fails or changes
@@ -65,7 +79,7 @@ pub(super) async fn commit_by_swap(
                     Swap::Done(_, header) => return Ok(Some((images, header))),
                     Swap::Stale(current) => {
                         swaps += 1;
-                        current
+                        current.map(|(version, token)| (version, confirmed_header(mutation, token)))
                     }
                 }
             }
