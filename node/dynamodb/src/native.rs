@@ -187,7 +187,6 @@ impl Native {
     ) -> Result<v1::ReplyHeader> {
         match self.write(address, None, value, ttl).await? {
             Swap::Done(_, header) => Ok(header),
-            // A probe has used the request ID first.
             Swap::Stale(_) => Err(Error::internal(
                 "internal error: the node returned an unexpected kind of reply",
             )),
@@ -231,7 +230,7 @@ impl Native {
 
     /// Sends a strong write, and repeats it under the same request ID while its outcome is unknown. The write of an internal row is sent
     /// once, without an ID.
-    async fn write(
+    pub(crate) async fn write(
         &self,
         address: &Address,
         expect: Option<Expect>,

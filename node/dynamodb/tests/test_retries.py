@@ -180,7 +180,7 @@ def test_delayed_attempt_has_no_effect_after_its_retry(table, key, operation):
     call.send(table.other)
     assert table.get(key) == result
     table.put(key | item(n=10))
-    deliver()
+    assert deliver() == "OK"
     assert table.get(key) == key | item(n=10)
 
 

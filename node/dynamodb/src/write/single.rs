@@ -21,16 +21,17 @@ fn identified(native: &Native, mutation: &Mutation, swap: u32) -> Native {
     }
 }
 
-/// Commits a put or a delete without reading the item.
+/// Commits a put or a delete without reading the item. Returns `None` if nothing was written because a retry has probed the request ID.
 pub(super) async fn commit_blindly(
     native: &Native,
     mutation: &Mutation,
-) -> Result<(Images, ReplyHeader)> {
+) -> Result<Option<(Images, ReplyHeader)>> {
     let (native, new) = (identified(native, mutation, 0), mutation.encoded.clone());
-    let header = native
-        .set(&mutation.address, new.clone(), Duration::ZERO)
-        .await?;
-    Ok((Images { old: None, new }, header))
+    let write = native.write(&mutation.address, None, new.clone(), Duration::ZERO);
+    Ok(match write.await? {
+        Swap::Done(_, header) => Some((Images { old: None, new }, header)),
+        Swap::Stale(_) => None,
+    })
 }
 
 /// The header for the version that a failed compare-and-set has reported.

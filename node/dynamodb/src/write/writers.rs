@@ -124,11 +124,15 @@ impl Writers {
         let is_plain = in_doubt.is_none()
             && mutation.table.enabled_stream().is_none()
             && !self.needs_marker(native, &mutation)?;
-        if is_plain && mutation.is_blind() {
-            return commit_blindly(native, &mutation).await;
+        if is_plain
+            && mutation.is_blind()
+            && let Some(committed) = commit_blindly(native, &mutation).await?
+        {
+            return Ok(committed);
         }
         let writer = self.enter(&mutation.address);
         if is_plain
+            && !mutation.is_blind()
             && let Some(committed) = commit_by_swap(native, &mutation, || writer.is_alone()).await?
         {
             return Ok(committed);
