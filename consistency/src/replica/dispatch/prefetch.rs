@@ -45,7 +45,7 @@ impl Replica {
     /// Requests the records that this node reads to serve a request.
     #[doc(hidden)]
     pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
-        let now = self.predicted_time(now);
+        let now = self.predicted_time(now.monotonic);
         let is_query = matches!(request.command, Command::QueryIndex(_));
         // A request whose token has a later stage waits here for a newer configuration, which may assign the shard to this node.
         let is_early =
@@ -98,7 +98,7 @@ impl Replica {
     /// Requests the records that this node reads to handle a message.
     #[doc(hidden)]
     pub fn predict_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
-        let now = self.predicted_time(now);
+        let now = self.predicted_time(now.monotonic);
         match message {
             Message::Relayed(envelope) => self.predict_message(now, &envelope.message, reads),
             // The sender's configuration assigns the shard to this node. If that configuration is newer, the message waits for it.
@@ -223,7 +223,7 @@ impl Replica {
     /// Requests the records that a background task reads.
     #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
-        let now = self.predicted_time(now);
+        let now = self.predicted_time(now.monotonic);
         match &task.0 {
             TaskKind::Collect => {
                 if !self.awaits_collection_replies(now.monotonic) {

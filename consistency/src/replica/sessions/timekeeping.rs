@@ -23,9 +23,9 @@ use crate::replica::{Replica, Timer};
 const WALL_LEAD_PRECISION_MS: u64 = 50;
 
 impl Replica {
-    /// About the time that the next step will use. It can be far from the wall clock in `now`.
-    pub(crate) fn predicted_time(&self, now: Now) -> Now {
-        time::at(now.monotonic, self.time.present_ms())
+    /// About the time that the next step will use. It can be far from the wall clock.
+    pub(crate) fn predicted_time(&self, now: Duration) -> Now {
+        time::at(now, self.time.present_ms())
     }
 
     /// Determines the time of a step, and whether established time has jumped ahead. A peer's clock report is processed first. Otherwise,
@@ -92,7 +92,7 @@ impl Replica {
 
     /// While the time is a guess, the hybrid clock ignores it. After the wait for peers, that clock runs on from its stored value.
     fn bound_clock(&mut self, now: Duration) {
-        let present = time::at(now, self.time.present_ms());
+        let present = self.predicted_time(now);
         self.clock.set_bounds(present, self.time.is_guess());
         if self.time.is_guess() && !self.time.is_unsure(now) {
             self.clock.raise(self.time.certain(now));
