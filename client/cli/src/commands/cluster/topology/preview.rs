@@ -36,10 +36,13 @@ impl RunningTopology {
 
     /// Fails if the change must keep an unlisted keyspace, but could reach a node that cannot do so.
     pub(super) fn check_can_keep(&self, target: &TargetTopology<'_>) -> Result<(), Failure> {
+        if !self.has_older_node {
+            return Ok(());
+        }
         let (_, current) = self.newest()?;
         let wanted = target.at(current, &self.table_keyspaces());
         match wanted.map(|it| it.kept).unwrap_or_default() {
-            kept if self.has_older_node && !kept.is_empty() => Err(Failure::local(format!(
+            kept if !kept.is_empty() => Err(Failure::local(format!(
                 "the file does not list {}, and nodes before version 0.5.0 cannot keep unlisted keyspaces; nothing was changed. \
                  Upgrade all nodes, or apply a file that lists every keyspace",
                 kept.join(", ")
