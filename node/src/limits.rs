@@ -552,7 +552,7 @@ pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
 /// reading changes for a worker that has crashed.
 pub(crate) const CONSUMER_LATE_MAX: Duration = Duration::from_secs(600);
 
-/// The most changes of one slice whose tries are saved with its position. This exceeds a default pull, and takes about 3 KiB.
+/// The most changes of one slice whose tries are saved with its position. This exceeds a default pull, and takes about 4 KiB.
 pub(crate) const CONSUMER_TRIES_SAVED_MAX: usize = 128;
 
 /// The longest time for which a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its

@@ -1684,7 +1684,7 @@ pub struct PullRequest {
     #[prost(uint32, tag = "4")]
     pub wait_ms: u32,
     /// The acknowledgment timeout in milliseconds, from 1000 to 600000. 0 means 30000. A change that is not
-    /// acknowledged in this time is delivered again, alone. Until then, a late acknowledgment can still be accepted.
+    /// acknowledged in this time is delivered again. Until then, a late acknowledgment can still be accepted.
     #[prost(uint32, tag = "5")]
     pub answer_ms: u32,
     /// Do not set a level here. The level is part of the consumer's configuration.
@@ -1720,12 +1720,12 @@ pub struct Delivery {
     /// The handle for acknowledging this delivery.
     #[prost(string, tag = "1")]
     pub handle: ::prost::alloc::string::String,
-    /// The attempt number, starting at 1. The first timeout of a change raises it, but does not use up a try.
+    /// The attempt number, starting at 1. The first two timeouts of a change raise it, but do not use up a try.
     #[prost(uint32, tag = "2")]
     pub attempt: u32,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<Change>,
-    /// Whether an earlier delivery of the change timed out. The reply then has no other delivery. Process the
+    /// Whether the change has timed out at least twice. The reply then has no other delivery. Process the
     /// change while the worker processes no other, so that a crash counts only against the change that caused it.
     #[prost(bool, tag = "4")]
     pub alone: bool,

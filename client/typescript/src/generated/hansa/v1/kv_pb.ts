@@ -3838,7 +3838,7 @@ export type PullRequest = Message<"hansa.v1.PullRequest"> & {
 
   /**
    * The acknowledgment timeout in milliseconds, from 1000 to 600000. 0 means 30000. A change that is not
-   * acknowledged in this time is delivered again, alone. Until then, a late acknowledgment can still be accepted.
+   * acknowledged in this time is delivered again. Until then, a late acknowledgment can still be accepted.
    *
    * @generated from field: uint32 answer_ms = 5;
    */
@@ -3926,7 +3926,7 @@ export type Delivery = Message<"hansa.v1.Delivery"> & {
   handle: string;
 
   /**
-   * The attempt number, starting at 1. The first timeout of a change raises it, but does not use up a try.
+   * The attempt number, starting at 1. The first two timeouts of a change raise it, but do not use up a try.
    *
    * @generated from field: uint32 attempt = 2;
    */
@@ -3938,7 +3938,7 @@ export type Delivery = Message<"hansa.v1.Delivery"> & {
   change?: Change | undefined;
 
   /**
-   * Whether an earlier delivery of the change timed out. The reply then has no other delivery. Process the
+   * Whether the change has timed out at least twice. The reply then has no other delivery. Process the
    * change while the worker processes no other, so that a crash counts only against the change that caused it.
    *
    * @generated from field: bool alone = 4;
