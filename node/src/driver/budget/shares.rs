@@ -3,7 +3,8 @@
 //! A holder gets a charge if its *claim* and the charge fit into the free memory. The claim consists of the holder's charges, and a fraction
 //! of the charges of its user's other connections. One connection can therefore take half of a part, and one user four fifths.
 //!
-//! Requests that wait for other nodes have holders of their own, which divide only [`BUDGET_REMOTE_BYTES`] in the same way.
+//! Requests that wait for other nodes have holders of their own, which divide only [`BUDGET_REMOTE_BYTES`] in the same way. Only half of
+//! their claim counts, so that one connection can take as much as it can of a whole part.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,9 +100,9 @@ impl Ledger {
         let of_user = self.by_user.get(&holder.siblings()).copied().unwrap_or(0);
         let claim = own + (of_user - own) / SIBLING_CLAIM_DIVISOR;
         // A remote charge replaces a local charge of the same size, so it needs no free memory of the part.
-        let free = match holder.is_remote() {
-            true => BUDGET_REMOTE_BYTES.saturating_sub(self.remote),
-            false => BUDGET_PART_BYTES.saturating_sub(self.used),
+        let (claim, free) = match holder.is_remote() {
+            true => (claim / 2, BUDGET_REMOTE_BYTES.saturating_sub(self.remote)),
+            false => (claim, BUDGET_PART_BYTES.saturating_sub(self.used)),
         };
         let fits = claim + bytes <= free;
         if fits {

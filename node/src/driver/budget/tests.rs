@@ -85,7 +85,7 @@ fn fill_remote(budget: &Arc<Budget>, holder: Holder, bytes: usize) -> Vec<Arc<Re
 fn requests_that_wait_for_other_nodes_leave_memory_on_their_own_connection() {
     let (budget, holder) = (Budget::new(Gauge::default()), Holder::fresh());
     let mut stuck = vec![fill_remote(&budget, holder, MIB)];
-    assert_eq!(stuck[0].len() * MIB, BUDGET_REMOTE_BYTES / 2);
+    assert_eq!(stuck[0].len() * MIB, BUDGET_PART_BYTES / 2);
     assert!(request(&budget, holder, MIB).try_set_aside(Awaited::Replication));
     stuck.extend((0..20).map(|_| fill_remote(&budget, Holder::fresh(), REQUEST_BASE_BYTES)));
     let large = fill(&budget, holder, MIB);
