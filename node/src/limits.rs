@@ -181,11 +181,11 @@ pub(crate) const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 pub(crate) const SHORT_PAGE_ROWS: u32 = 8;
 
 /// A connection is stalled if one body or reply has been in transfer for this whole period without progress. The period covers several
-/// retransmissions of TCP.
-pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(5);
+/// retransmissions of TCP. Detecting a stall takes up to two periods, during which other clients may wait for memory.
+pub(crate) const TRANSFER_PERIOD: Duration = Duration::from_secs(2);
 
 /// The fewest bytes in a period that count as progress. This is 26 kbit/s, and far more than pings.
-pub(crate) const TRANSFER_PROGRESS_BYTES_MIN: usize = 16 << 10;
+pub(crate) const TRANSFER_PROGRESS_BYTES_MIN: usize = 6500;
 
 /// How often a stalled connection checks whether another connection waits for its memory.
 pub(crate) const STALLED_CHECK_EVERY: Duration = Duration::from_millis(100);

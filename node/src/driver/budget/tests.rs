@@ -9,8 +9,9 @@ use hansa_consistency::key::{KeyspaceId, Row};
 use super::BudgetPart::{Replies, Requests};
 use super::*;
 use crate::limits::{
-    BUDGET_PART_BYTES, BUDGET_REMOTE_BYTES, REQUEST_BASE_BYTES, TRANSACTION_GROUP_READ_BYTES_MAX,
-    TRANSACTION_UNIT_BYTES, TRANSFER_PERIOD, TRANSFER_PROGRESS_BYTES_MIN,
+    BUDGET_PART_BYTES, BUDGET_REMOTE_BYTES, MEMORY_WAIT_MAX, REQUEST_BASE_BYTES,
+    TRANSACTION_GROUP_READ_BYTES_MAX, TRANSACTION_UNIT_BYTES, TRANSFER_PERIOD,
+    TRANSFER_PROGRESS_BYTES_MIN,
 };
 
 const MIB: usize = 1 << 20;
@@ -135,6 +136,19 @@ async fn slow_connection_is_evicted_only_once_it_stops_and_another_connection_wa
         assert!(evicted.is_err());
     }
     let evicted = timeout(3 * TRANSFER_PERIOD, poll_fn(|it| watch.poll_evicted(it))).await;
+    assert!(evicted.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn frozen_connection_is_evicted_before_a_waiter_gives_up() {
+    let (budget, frozen) = (Budget::new(Gauge::default()), Caller::fresh());
+    let transfers = Arc::new(Transfers::default());
+    let mut watch = StallWatch::new(frozen, &transfers);
+    let _transfer = transfers.begin(&budget);
+    let _held = budget.force(Replies, Holder::alone(frozen), CHARGE_BYTES_MAX);
+    let mut other = pin!(budget.wait(Replies, Holder::fresh(), CHARGE_BYTES_MAX, LONG));
+    assert!(other.as_mut().now_or_never().is_none());
+    let evicted = timeout(MEMORY_WAIT_MAX, poll_fn(|it| watch.poll_evicted(it))).await;
     assert!(evicted.is_ok());
 }
 
