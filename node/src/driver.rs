@@ -155,8 +155,8 @@ use crate::store::{Store, StoreError, View};
 
 pub(crate) use self::barriers::{BarrierReports, QueuedRow, listed_unique_indexes};
 pub(crate) use self::budget::{
-    Awaited, Behind, Budget, BudgetPart, Charge, GroupMemory, Holder, ReadAhead, RequestMemory,
-    StallWatch, Transfer, Transfers,
+    Awaited, Behind, Budget, BudgetPart, Charge, GroupMemory, Holder, ReadAhead, RemotePlace,
+    RemotePlaces, RequestMemory, StallWatch, Transfer, Transfers,
 };
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;

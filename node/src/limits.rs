@@ -38,6 +38,9 @@ pub(crate) const INDEX_TOKEN_BYTES_MAX: usize = 32 << 10;
 /// Concurrent requests on one `Pipe`. Further requests stay unread, so that flow control slows the client down.
 pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
+/// The running requests of one `Pipe` that may wait for other nodes. The other requests finish quickly, so a few places are enough for them.
+pub(crate) const PIPE_REMOTE_MAX: usize = PIPE_IN_FLIGHT_MAX - 32;
+
 /// The most change stream requests and consumer pulls that are open on one `Pipe`. Further requests are rejected. They do not
 /// count against [`PIPE_IN_FLIGHT_MAX`], because they can wait for many seconds. One `Pipe` can take a quarter of
 /// [`CHANGES_CALLS_MAX`].

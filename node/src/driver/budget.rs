@@ -8,9 +8,10 @@
 //!
 //! `budget/request.rs` holds the charges of one request, and `budget/group.rs` the charge of a group of transactions.
 //! `budget/transfers.rs` detects clients that keep charges by stalling. `budget/read_ahead.rs` limits the bytes behind the
-//! waiting requests of Pipes.
+//! waiting requests of Pipes, and `budget/places.rs` the requests of a Pipe that wait for other nodes.
 
 mod group;
+mod places;
 mod read_ahead;
 mod request;
 mod shares;
@@ -29,6 +30,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 pub(crate) use self::group::GroupMemory;
+pub(crate) use self::places::{RemotePlace, RemotePlaces};
 pub(crate) use self::read_ahead::{Behind, ReadAhead};
 pub(crate) use self::request::RequestMemory;
 pub(crate) use self::shares::{Awaited, Holder};

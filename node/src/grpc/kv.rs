@@ -38,6 +38,7 @@ macro_rules! unary {
             within: transport_deadline(&metadata),
             traceparent: traced,
             batch_capacity: None,
+            remote_places: None,
         };
         match $kv
             .service

@@ -30,7 +30,7 @@ use tonic::metadata::MetadataValue;
 use super::progress::Progress;
 use crate::access::Credentials;
 use crate::dates::Dates;
-use crate::driver::RequestMemory;
+use crate::driver::{RemotePlaces, RequestMemory};
 use crate::failure::{Failure, broken_stream, unreadable};
 use crate::limits::{PIPE_IN_FLIGHT_MAX, PIPE_TURN_MAX, PIPE_WAITING_MAX};
 use crate::service::Service;
@@ -84,6 +84,7 @@ struct Shared {
     /// Limits the keys that `BatchGet` requests read concurrently. Each Pipe has its own limit, so that a client that does not read
     /// its replies blocks only its own batches.
     batch_capacity: BatchCapacity,
+    remote_places: RemotePlaces,
 }
 
 /// The reply stream of one Pipe, whose requests arrive on `S`.
@@ -141,6 +142,7 @@ impl<S> Replies<S> {
                 service,
                 shown,
                 batch_capacity: BatchCapacity::default(),
+                remote_places: RemotePlaces::default(),
             }),
             requests,
             ended: false,
@@ -277,6 +279,7 @@ impl<S> Replies<S> {
                 within: None,
                 traceparent: None,
                 batch_capacity: Some(&shared.batch_capacity),
+                remote_places: Some(&shared.remote_places),
             };
             let served = match (body, memory) {
                 (_, Err(failure)) => Err(failure),

@@ -8,7 +8,7 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::*;
 use crate::access::rules::Rules;
-use crate::driver::{Awaited, BudgetPart, Holder, RequestMemory, plain};
+use crate::driver::{Awaited, BudgetPart, Holder, RemotePlaces, RequestMemory, plain};
 use crate::http::outgoing::charge_response;
 use crate::limits::{
     BUDGET_PART_BYTES, BUDGET_REMOTE_BYTES, BUDGET_UNREAD_BYTES, LIST_BYTES_MAX,
@@ -267,4 +267,20 @@ async fn requests_that_wait_for_other_nodes_leave_memory_for_eventual_requests()
         ["OVERLOADED", "ok"]
     );
     node.kv().await.put(large_put()).await.unwrap();
+}
+
+#[tokio::test]
+async fn requests_that_wait_for_other_nodes_leave_places_for_eventual_requests() {
+    let (node, shown, places) = (run(ALONE).await, anybody(), RemotePlaces::default());
+    let _stuck: Vec<_> = std::iter::from_fn(|| places.try_take()).collect();
+    for (level, reason) in [(Level::Strong, Some("OVERLOADED")), (Level::Eventual, None)] {
+        let mut request = put(b"small", b"v");
+        request.options = at(level);
+        let context = RequestContext {
+            remote_places: Some(&places),
+            ..RequestContext::alone(&shown, None)
+        };
+        let served = node.service.serve(RequestBody::Put(request), context).await;
+        assert_eq!(served.err().map(|it| it.reason), reason);
+    }
 }

@@ -12,7 +12,7 @@ use prost::Message as _;
 use super::command::Command;
 use super::repeated;
 use super::serve::{Call, spend};
-use crate::driver::{Awaited, RequestMemory};
+use crate::driver::{Awaited, RemotePlace, RemotePlaces, RequestMemory};
 use crate::failure::Failure;
 use crate::limits::{MEMORY_WAIT_MAX, READ_CHARGE_BYTES_MAX, SHORT_PAGE_ROWS};
 use crate::service::Service;
@@ -71,6 +71,24 @@ impl ChargedRead {
         *rows = SHORT_PAGE_ROWS;
         is_long
     }
+}
+
+/// Waits for a place among the requests of a Pipe that wait for other nodes. The wait takes at most half of the request's time, and counts
+/// against its deadline.
+pub(super) async fn wait_for_place<'a>(
+    places: &'a RemotePlaces,
+    options: &mut Option<v1::RequestOptions>,
+    within: &mut TransportTimeout,
+) -> Result<RemotePlace<'a>, Failure> {
+    let deadline_ms = options.as_ref().map_or(0, |it| it.deadline_ms);
+    let (time, began) = (wire::budget(deadline_ms, *within)?, Instant::now());
+    let Some(place) = places.take(time / 2).await else {
+        let why = "too many requests on this connection are waiting for other nodes, so this request was not applied; retry later";
+        return Err(Failure::rejected(Reason::Overloaded, why));
+    };
+    within.get_or_insert(time);
+    spend(began.elapsed(), options, within);
+    Ok(place)
 }
 
 impl Service {

@@ -15,13 +15,13 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use super::admission::Admission;
 use super::command::Command;
 use super::description::{Description, level_name};
-use super::memory::ChargedRead;
+use super::memory::{ChargedRead, wait_for_place};
 use super::needs::{each_need, grant_level};
 use super::slow::FinishedRequest;
 use super::{regional, repeated};
 use crate::access::grant::{KeyPrefixes, Need, Verb};
 use crate::access::{Credentials, Principal};
-use crate::driver::{Awaited, RequestMemory};
+use crate::driver::{Awaited, RemotePlaces, RequestMemory};
 use crate::failure::Failure;
 use crate::service::Service;
 use crate::service::kv::{BatchCapacity, QueriedIndex, TransportTimeout, parts};
@@ -40,6 +40,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) traceparent: Option<&'a str>,
     /// The limit on concurrently read keys that the batch reads of the request's `Pipe` share, or `None` for a unary or HTTP call.
     pub(crate) batch_capacity: Option<&'a BatchCapacity>,
+    /// The places of the request's `Pipe` for requests that wait for other nodes, or `None` for a unary or HTTP call.
+    pub(crate) remote_places: Option<&'a RemotePlaces>,
 }
 
 impl<'a> RequestContext<'a> {
@@ -53,6 +55,7 @@ impl<'a> RequestContext<'a> {
             within: None,
             traceparent,
             batch_capacity: None,
+            remote_places: None,
         }
     }
 }
@@ -135,6 +138,18 @@ impl Service {
                 let options = repeated::options(&mut body);
                 Box::pin(self.wait_to_set_aside(&memory, awaited, options, &mut within)).await?;
             }
+            let mut place = None;
+            // Requests that wait for changes have their own limit.
+            if awaited != Awaited::Nothing
+                && !command.waits()
+                && let Some(places) = request_context.remote_places
+            {
+                place = places.try_take();
+                if place.is_none() {
+                    let options = repeated::options(&mut body);
+                    place = Some(Box::pin(wait_for_place(places, options, &mut within)).await?);
+                }
+            }
             let read = ChargedRead::begin(command, &body);
             let mut result = self.run_call(&call, body, within).await;
             if let Some(read) = read
@@ -144,6 +159,9 @@ impl Service {
                 result = Box::pin(self.repeat_read(&call, read, needed, within)).await;
             }
             let mut reply = result.map_err(|failure| self.blame_request_id(failure, options))?;
+            if let Some(place) = place {
+                place.succeed();
+            }
             match (&mut reply, stretch) {
                 (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
                 (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),
