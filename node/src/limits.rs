@@ -70,12 +70,12 @@ pub(crate) const SHARED_ENTRY_BYTES_MAX: usize = 64 << 10;
 /// The size of a batch write is measured in *units*: one for each item, or one for this many bytes if that gives more units.
 pub(crate) const BATCH_WRITE_UNIT_BYTES: usize = 4096;
 
-/// The most units of the eventual batch writes that are running. Further batches wait. The items fit into one caller's share of the
-/// mailbox, and into the outbox of one peer if all of them are forwarded.
+/// The most units of the running batch writes that are eventual, or at level session without a token. Further batches wait. The items
+/// fit into one caller's share of the mailbox, and into the outbox of one peer if all of them are forwarded.
 pub(crate) const BATCH_WRITE_UNITS_EVENTUAL_MAX: usize = 3072;
 
-/// The same limit for batch writes at level session, and again for those that wait for other regions. It fits the largest batch. Strong
-/// items stay within the core's limit for one row, even if they all change that row.
+/// The same limit for session batch writes with a token, and again for those that wait for other regions. It fits the largest batch.
+/// Strong items stay within the core's limit for one row, even if they all change that row.
 pub(crate) const BATCH_WRITE_UNITS_OTHERS_MAX: usize =
     BATCH_WRITE_BYTES_MAX / BATCH_WRITE_UNIT_BYTES;
 

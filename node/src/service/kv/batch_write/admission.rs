@@ -11,9 +11,11 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::limits::{BATCH_WRITE_UNITS_EVENTUAL_MAX, BATCH_WRITE_UNITS_OTHERS_MAX};
 
-/// Each level has its own queue, so that a batch never waits for a region that only other batches need.
+/// Batches are queued by what they may wait for, so that a batch never waits for a region that only other batches need.
 pub(in crate::service::kv) struct Admission {
+    /// For eventual batches, and for session batches without a token.
     eventual: Semaphore,
+    /// For session batches that may wait for the writes in their token.
     session: Semaphore,
     /// For strong batches, and for batches with `ack_regions`.
     remote: Semaphore,
@@ -47,7 +49,10 @@ impl Admission {
             .any(|it| it.level == Level::Strong || it.ack_regions > 0)
         {
             &self.remote
-        } else if requests.iter().any(|it| it.level == Level::Session) {
+        } else if requests
+            .iter()
+            .any(|it| it.level == Level::Session && !it.context.is_empty())
+        {
             &self.session
         } else {
             &self.eventual
@@ -61,13 +66,15 @@ impl Admission {
 
 #[cfg(test)]
 mod tests {
-    use hansa_consistency::key::{KeyspaceId, Row};
+    use hansa_consistency::clock::Hlc;
+    use hansa_consistency::key::{KeyspaceId, RegionId, Row};
+    use hansa_consistency::session::Context;
     use hansa_consistency::unstable::Command;
 
     use super::*;
 
     #[tokio::test]
-    async fn batch_writes_wait_only_for_batches_of_their_own_level() {
+    async fn weak_batches_do_not_wait_for_strong_ones() {
         let admission = Admission::default();
         let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
         let at = |level| {
@@ -90,6 +97,30 @@ mod tests {
             let turn = admission
                 .wait_for_turn(&at(level), 1000, Duration::ZERO)
                 .await;
+            assert_eq!(turn.err().map(|it| it.reason), reason);
+        }
+    }
+
+    #[tokio::test]
+    async fn session_batch_without_a_token_does_not_wait_for_batches_with_one() {
+        let admission = Admission::default();
+        let row = Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap();
+        let with = |context| {
+            let mut request =
+                Request::new(Command::Delete(row.clone()), Level::Session, Duration::ZERO);
+            request.context = context;
+            [request]
+        };
+        let (foreign, fresh) = (
+            with(Context::of(RegionId(1), Hlc(77))),
+            with(Context::new()),
+        );
+        let _running = admission
+            .wait_for_turn(&foreign, 1000, Duration::ZERO)
+            .await
+            .unwrap();
+        for (batch, reason) in [(&foreign, Some("OVERLOADED")), (&fresh, None)] {
+            let turn = admission.wait_for_turn(batch, 1000, Duration::ZERO).await;
             assert_eq!(turn.err().map(|it| it.reason), reason);
         }
     }
