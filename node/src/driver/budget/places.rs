@@ -1,7 +1,8 @@
 //! Limits the places of a Pipe that requests hold while they wait for other nodes.
 //!
-//! A request that waits for such a place already counts as open, in the Pipe and in the client. It therefore waits only while the running
-//! requests *advance*, which means that one succeeds or ends quickly. Requests that run into their deadlines do not advance.
+//! A request that waits for such a place already counts as open, in the Pipe and in the client. While a peer is unreachable, it therefore
+//! waits only while the running requests *advance*, which means that one succeeds or ends quickly. Requests that run into their deadlines do
+//! not advance. A shorter pause of a link rejects nothing.
 
 use std::pin::pin;
 use std::sync::Mutex;
@@ -48,14 +49,24 @@ impl RemotePlaces {
         Some(self.place(self.free.try_acquire().ok()?))
     }
 
-    /// Waits for a place. Returns `None` after `patience`, or once the running requests have not advanced for [`MEMORY_WAIT`].
-    pub(crate) async fn take(&self, patience: Duration) -> Option<RemotePlace<'_>> {
+    /// Waits for a place. Returns `None` after `patience`, or once the running requests have not advanced for [`MEMORY_WAIT`] and
+    /// `lacks_peer` holds.
+    pub(crate) async fn take(
+        &self,
+        patience: Duration,
+        lacks_peer: impl Fn() -> bool,
+    ) -> Option<RemotePlace<'_>> {
         let mut waiting = pin!(timeout(patience, self.free.acquire()));
         loop {
             let stalls_at = *lock(&self.stalls_at).get_or_insert(Instant::now() + MEMORY_WAIT);
-            match timeout_at(stalls_at, waiting.as_mut()).await {
+            let may_stall = lacks_peer();
+            let check_at = match may_stall {
+                true => stalls_at,
+                false => Instant::now() + MEMORY_WAIT,
+            };
+            match timeout_at(check_at, waiting.as_mut()).await {
                 Ok(permit) => return Some(self.place(permit.ok()?.ok()?)),
-                Err(_) if *lock(&self.stalls_at) == Some(stalls_at) => return None,
+                Err(_) if may_stall && *lock(&self.stalls_at) == Some(stalls_at) => return None,
                 Err(_) => {}
             }
         }
@@ -98,7 +109,7 @@ mod tests {
         let fill = || std::iter::from_fn(|| places.try_take()).collect::<Vec<_>>();
         let mut running = fill();
         assert_eq!(running.len(), PIPE_REMOTE_MAX);
-        let mut waiting = Vec::from([(); 4].map(|()| Box::pin(places.take(LONG))));
+        let mut waiting = Vec::from([(); 4].map(|()| Box::pin(places.take(LONG, || true))));
         while !waiting.is_empty() {
             assert!(waiting.iter_mut().all(|it| it.now_or_never().is_none()));
             tokio::time::advance(MEMORY_WAIT * 3 / 4).await;
@@ -107,17 +118,29 @@ mod tests {
         }
 
         let began = Instant::now();
-        assert!(places.take(LONG).await.is_none());
+        assert!(places.take(LONG, || true).await.is_none());
         // A request that fails late passes its place on, but does not end the stall.
         drop(running.remove(0));
         running.push(places.try_take().unwrap());
-        assert!(places.take(LONG).await.is_none());
+        assert!(places.take(LONG, || true).await.is_none());
         assert!((MEMORY_WAIT..2 * MEMORY_WAIT).contains(&began.elapsed()));
 
         tokio::time::advance(MEMORY_WAIT).await;
         drop(running);
         let (_running, began) = (fill(), Instant::now());
-        assert!(places.take(LONG).await.is_none());
+        assert!(places.take(LONG, || true).await.is_none());
         assert!(began.elapsed() >= MEMORY_WAIT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_outlasts_a_pause_while_all_peers_are_reachable() {
+        let places = RemotePlaces::default();
+        let running: Vec<_> = std::iter::from_fn(|| places.try_take()).collect();
+        let resume = async {
+            tokio::time::sleep(3 * MEMORY_WAIT).await;
+            drop(running);
+        };
+        let (place, ()) = tokio::join!(places.take(LONG, || false), resume);
+        assert!(place.is_some());
     }
 }

@@ -73,25 +73,27 @@ impl ChargedRead {
     }
 }
 
-/// Waits for a place among the requests of a Pipe that wait for other nodes. The wait takes at most half of the request's time, and counts
-/// against its deadline.
-pub(super) async fn wait_for_place<'a>(
-    places: &'a RemotePlaces,
-    options: &mut Option<v1::RequestOptions>,
-    within: &mut TransportTimeout,
-) -> Result<RemotePlace<'a>, Failure> {
-    let deadline_ms = options.as_ref().map_or(0, |it| it.deadline_ms);
-    let (time, began) = (wire::budget(deadline_ms, *within)?, Instant::now());
-    let Some(place) = places.take(time / 2).await else {
-        let why = "too many requests on this connection are waiting for other nodes, so this request was not applied; retry later";
-        return Err(Failure::rejected(Reason::Overloaded, why));
-    };
-    within.get_or_insert(time);
-    spend(began.elapsed(), options, within);
-    Ok(place)
-}
-
 impl Service {
+    /// Waits for a place among the requests of a Pipe that wait for other nodes. The wait takes at most half of the request's time, and counts
+    /// against its deadline.
+    pub(super) async fn wait_for_place<'a>(
+        &self,
+        places: &'a RemotePlaces,
+        options: &mut Option<v1::RequestOptions>,
+        within: &mut TransportTimeout,
+    ) -> Result<RemotePlace<'a>, Failure> {
+        let deadline_ms = options.as_ref().map_or(0, |it| it.deadline_ms);
+        let (time, began) = (wire::budget(deadline_ms, *within)?, Instant::now());
+        let lacks_peer = || self.driver.status().peers.iter().any(|it| !it.reachable);
+        let Some(place) = places.take(time / 2, lacks_peer).await else {
+            let why = "too many requests on this connection are waiting for other nodes, so this request was not applied; retry later";
+            return Err(Failure::rejected(Reason::Overloaded, why));
+        };
+        within.get_or_insert(time);
+        spend(began.elapsed(), options, within);
+        Ok(place)
+    }
+
     /// Waits until a request fits among those that wait for other nodes. The wait takes at most half of the request's time, and counts
     /// against its deadline. An isolated node does not wait for its requests to other regions, because they would not finish.
     pub(super) async fn wait_to_set_aside(

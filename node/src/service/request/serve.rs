@@ -15,7 +15,7 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 use super::admission::Admission;
 use super::command::Command;
 use super::description::{Description, level_name};
-use super::memory::{ChargedRead, wait_for_place};
+use super::memory::ChargedRead;
 use super::needs::{each_need, grant_level};
 use super::slow::FinishedRequest;
 use super::{regional, repeated};
@@ -147,7 +147,8 @@ impl Service {
                 place = places.try_take();
                 if place.is_none() {
                     let options = repeated::options(&mut body);
-                    place = Some(Box::pin(wait_for_place(places, options, &mut within)).await?);
+                    place =
+                        Some(Box::pin(self.wait_for_place(places, options, &mut within)).await?);
                 }
             }
             let read = ChargedRead::begin(command, &body);
