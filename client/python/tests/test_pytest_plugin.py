@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -108,13 +109,19 @@ def test_given_endpoint_has_no_dynamodb_url(start, shared):
     assert "`dynamodb` is unknown" in finish(process, 1)
 
 
-def test_node_ends_with_a_killed_run(start, tmp_path):
+def test_node_ends_with_a_killed_run_that_has_forked(start, tmp_path, request):
     process = start(f"""
+        import multiprocessing, time
+
         def test(hansa_node):
+            child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[{3 * PATIENCE}])
+            child.start()
+            pathlib.Path("child").write_text(str(child.pid))
             pathlib.Path("url").write_text(hansa_node.dynamodb)
             threading.Event().wait({PATIENCE})
     """)
     url = eventually(lambda: (tmp_path / "url").exists() and (tmp_path / "url").read_text(), "the node")
+    request.addfinalizer(lambda: os.kill(int((tmp_path / "child").read_text()), signal.SIGKILL))
 
     def is_listening():
         with socket.socket() as probe:

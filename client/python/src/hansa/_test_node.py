@@ -75,6 +75,9 @@ def open_node() -> Iterator[Node]:
         except OSError as error:
             raise invalid(f"{problem}: {error.strerror}; {fix}") from None
         with process:
+            assert process.stdin is not None
+            # A forked child would keep the input open after this process is killed.
+            os.register_at_fork(after_in_child=process.stdin.close)
             try:
                 if not (facts := _read_facts(process)):
                     errors.seek(0)
@@ -82,7 +85,7 @@ def open_node() -> Iterator[Node]:
                     raise invalid(f"{problem}: it reported no endpoint and printed `{printed}`; {fix}")
                 yield Node(facts, is_shared=False)
             finally:
-                # A forked child of this process may keep the input open.
+                # A child that was forked without Python's fork handlers may keep the input open.
                 process.terminate()
 
 
