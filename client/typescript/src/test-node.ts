@@ -1,15 +1,20 @@
 // The node for an application's tests: `hansa dev`, which ends with this process, or the node that HANSA_TEST_ENDPOINT names.
 
-import { spawn } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import type { Socket } from "node:net";
 import { createInterface } from "node:readline";
 
+import { clearInterval, setInterval } from "./clock.js";
 import { describe, invalid } from "./errors.js";
 import { Scope } from "./scope.js";
 
 const START_WITHIN_MS = 30_000;
 const ERROR_LENGTH_MAX = 2000;
+const CHECK_PARENT_EVERY_MS = 250;
+
+/** Whether this process has a channel to its parent, like the worker of a test runner. */
+const IS_WORKER = process.connected;
 
 /** The URLs of the node. With `HANSA_TEST_ENDPOINT`, only `endpoint` is known, and reading another property throws. */
 export interface TestNode {
@@ -62,6 +67,7 @@ async function start(program: string): Promise<TestNode> {
     const node = JSON.parse(line as string) as TestNode;
     if (typeof node.endpoint !== "string") throw new Error("it did not print an endpoint");
     for (const it of [child, ...(child.stdio as unknown as Socket[])]) it.unref();
+    if (IS_WORKER) stopWithParent(child);
     // The next test replaces a node that has crashed.
     child.on("exit", () => delete shared[NODE]);
     return node;
@@ -71,4 +77,12 @@ async function start(program: string): Promise<TestNode> {
     const advice = "put `hansa` 0.5.0 or later on the PATH, or set HANSA_BIN or HANSA_TEST_ENDPOINT";
     throw invalid(`cannot run \`${program} dev\`: ${describe(error)}; ${advice}`);
   }
+}
+
+/** A worker can outlive a killed test runner. This polls, because a listener for `disconnect` would keep the worker alive. */
+function stopWithParent(child: ChildProcess): void {
+  const timer = setInterval(() => {
+    if (!process.connected) child.stdin?.destroy();
+  }, CHECK_PARENT_EVERY_MS).unref();
+  child.on("exit", () => clearInterval(timer));
 }

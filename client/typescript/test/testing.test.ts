@@ -96,6 +96,21 @@ test("the node does not keep its process alive, and ends with it, also after a k
   }
 });
 
+test("the node does not keep a worker alive, and ends when the worker loses its parent", TIMEOUT, async (t) => {
+  for (const isOrphaned of [false, true]) {
+    const code = "process.send((await testNode()).http); process.stdin.resume();";
+    const env = { ...ENVIRONMENT, HANSA_BIN: BINARY };
+    const worker = spawn(process.execPath, program(code), { env, stdio: ["pipe", "inherit", "inherit", "ipc"] });
+    t.after(() => worker.kill());
+    const [url] = (await once(worker, "message")) as [string];
+    await (await fetch(url)).text();
+    if (isOrphaned) worker.disconnect();
+    else worker.stdin?.end();
+    await eventually(() => assert.rejects(fetch(url)));
+    if (isOrphaned) assert.equal(worker.exitCode, null);
+  }
+});
+
 test("a wrong program, endpoint or argument is explained", TIMEOUT, async () => {
   const code = "await TestDatabase.create([]);";
   await assert.rejects(run(code, { HANSA_BIN: "/missing" }), /cannot run `\/missing dev`: .*ENOENT.*HANSA_BIN/);
