@@ -38,6 +38,13 @@ def test_permanent_error_ends_the_retries(fakes, connect, errors, outcome):
     assert (raised.value.reason, raised.value.applied, raised.value.attempts) == (*outcome, len(errors))
 
 
+@pytest.mark.parametrize("error", [TOO_OLD, (StatusCode.UNIMPLEMENTED, "NOT_SERVED", "NO")])
+def test_old_node_must_be_upgraded(fakes, connect, error):
+    fakes.add("eu-1").keyspace_errors = [error]
+    with pytest.raises(hansa.InvalidError, match=r"NOT_SERVED.*upgrade it to 0\.5\.0.*applied: no"):
+        connect().drop_keyspaces(["a"])
+
+
 def test_single_name_is_not_a_list_of_letters(fakes, connect):
     node = fakes.add("eu-1")
     client = connect()

@@ -37,6 +37,8 @@ async def call(
         connection.cancel(stream)
     status = ended.result() if ended.done() else Status(Code.DEADLINE_EXCEEDED, f"no reply within {timeout:g} s")
     unknown: Applied = "no" if method == "Topology" else "maybe"
+    if status.code is Code.UNIMPLEMENTED and method == "ChangeKeyspaces":
+        raise InvalidError("NOT_SERVED", "this node cannot change keyspaces: upgrade it to 0.5.0 or later")
     if status.code != Code.OK:
         raise _error(status, unknown)
     try:
