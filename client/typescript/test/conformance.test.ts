@@ -20,7 +20,7 @@ type Fields = Record<string, unknown>;
 const LIMIT_MS = 30_000;
 
 // A correct call must not cause a warning. Some cases have workers that fail or are late.
-const WORKER_WARNINGS = ["HANSA_HANDLER_FAILED", "HANSA_LATE_ACK", "HANSA_RETRYING"];
+const WORKER_WARNINGS = ["HANSA_HANDLER_FAILED", "HANSA_HANDLER_OVERDUE", "HANSA_LATE_ACK", "HANSA_RETRYING"];
 process.on("warning", ({ name, message, code = "" }: NodeJS.ErrnoException) => {
   assert.ok(name !== "HansaWarning" || WORKER_WARNINGS.includes(code), message);
 });
