@@ -33,6 +33,11 @@ use crate::wire;
 const OUTBOX_REQUESTS: usize = 64;
 /// The maximum number of requests in flight on one stream, if the server does not report a limit.
 const IN_FLIGHT_DEFAULT: usize = 1024;
+/// A request is large if its encoding has more bytes than this.
+const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The maximum size of the large requests in flight on one stream. The node reads a stream in order, so a request that waited
+/// there for memory would delay all later requests.
+const LARGE_IN_FLIGHT_BYTES_MAX: usize = 12 << 20;
 /// The node is pinged after it has sent nothing for this long.
 const PING_AFTER: Duration = Duration::from_secs(1);
 /// The node counts as silent if a ping or a connection attempt gets no response for this long.
@@ -72,6 +77,8 @@ pub(crate) struct RequestSlot {
     in_flight: OwnedSemaphorePermit,
     /// For a waiting read at a node that has only one limit: its share of that limit.
     shared: Option<OwnedSemaphorePermit>,
+    /// `None` for a small request.
+    bytes: Option<OwnedSemaphorePermit>,
     outbox: OwnedSemaphorePermit,
 }
 
@@ -83,13 +90,14 @@ struct OpenRequest {
     /// `None` for a ping.
     in_flight: Option<OwnedSemaphorePermit>,
     _shared: Option<OwnedSemaphorePermit>,
+    bytes: Option<OwnedSemaphorePermit>,
 }
 
-/// A message that the transport has not taken yet. Its permit bounds the length of the outbox.
+/// A message that the transport has not taken yet. Its permits bound the length of the outbox.
 #[derive(Debug)]
 struct Outgoing {
     request: PipeRequest,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permits: [Option<OwnedSemaphorePermit>; 2],
 }
 
 impl Outgoing {
@@ -112,6 +120,8 @@ struct SharedStreamState {
     slots: Arc<Semaphore>,
     /// For reads that wait for changes, so that they cannot use up `slots`.
     waiting_slots: Arc<Semaphore>,
+    /// One permit for each byte of the large requests in flight.
+    large_bytes: Arc<Semaphore>,
     confirmation: Confirmation,
     /// The bytes that the connection has received since the last complete message.
     partial: Arc<AtomicU64>,
@@ -141,6 +151,7 @@ impl SharedStreamState {
             outbox_slots: slots(OUTBOX_REQUESTS),
             slots: slots(in_flight),
             waiting_slots: slots(waiting),
+            large_bytes: slots(LARGE_IN_FLIGHT_BYTES_MAX),
             confirmation: Confirmation::new(opened),
             partial,
         }
@@ -159,10 +170,10 @@ impl SharedStreamState {
     }
 
     /// Queues a message. Returns false if the transport has ended.
-    fn send(&self, request: PipeRequest, permit: Option<OwnedSemaphorePermit>) -> bool {
+    fn send(&self, request: PipeRequest, permits: [Option<OwnedSemaphorePermit>; 2]) -> bool {
         let outgoing = Outgoing {
             request,
-            _permit: permit,
+            _permits: permits,
         };
         self.outbox.send(outgoing).is_ok()
     }
@@ -176,6 +187,7 @@ impl SharedStreamState {
             sent: Moment::now(),
             in_flight: None,
             _shared: None,
+            bytes: None,
         };
         if let Some(calls) = self.lock().as_mut() {
             calls.insert(id, open);
@@ -185,7 +197,7 @@ impl SharedStreamState {
             ping: true,
             ..PipeRequest::default()
         };
-        self.send(ping, None);
+        self.send(ping, [None, None]);
         reply
     }
 
@@ -205,7 +217,12 @@ impl SharedStreamState {
     fn close(&self, why: String) {
         self.why_broken.get_or_init(|| why);
         *self.lock() = None;
-        for slots in [&self.slots, &self.waiting_slots, &self.outbox_slots] {
+        for slots in [
+            &self.slots,
+            &self.waiting_slots,
+            &self.large_bytes,
+            &self.outbox_slots,
+        ] {
             slots.close();
         }
     }
@@ -301,6 +318,12 @@ impl Stream {
         } else {
             &calls.slots
         };
+        // The bytes come first, so that a request does not hold a slot while it waits for them.
+        let size = body.encoded_len();
+        let bytes = match size > SMALL_REQUEST_BYTES_MAX {
+            true => Some(acquire_bytes(&calls.large_bytes, size).await?),
+            false => None,
+        };
         let in_flight = acquire(own).await?;
         let shared = match waits && self.hello.waiting_max == 0 {
             true => Some(acquire(&calls.slots).await?),
@@ -309,6 +332,7 @@ impl Stream {
         Ok(RequestSlot {
             in_flight,
             shared,
+            bytes,
             outbox: acquire(&calls.outbox_slots).await?,
         })
     }
@@ -328,6 +352,7 @@ impl Stream {
             sent: Moment::now(),
             in_flight: Some(slot.in_flight),
             _shared: slot.shared,
+            bytes: slot.bytes,
         };
         match self.calls.lock().as_mut() {
             Some(calls) => calls.insert(id, open),
@@ -339,7 +364,7 @@ impl Stream {
             body: Some(body),
             ..PipeRequest::default()
         };
-        if !self.calls.send(request, Some(slot.outbox)) {
+        if !self.calls.send(request, [Some(slot.outbox), None]) {
             return Err(StreamFailure::NotSent(connection_broke()));
         }
         sent.store(true, Ordering::Relaxed);
@@ -355,6 +380,12 @@ impl Stream {
 
 async fn acquire(slots: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, Error> {
     let permit = Arc::clone(slots).acquire_owned().await;
+    permit.map_err(|_| connection_broke())
+}
+
+async fn acquire_bytes(bytes: &Arc<Semaphore>, size: usize) -> Result<OwnedSemaphorePermit, Error> {
+    let count = u32::try_from(size.min(LARGE_IN_FLIGHT_BYTES_MAX)).unwrap_or(u32::MAX);
+    let permit = Arc::clone(bytes).acquire_many_owned(count).await;
     permit.map_err(|_| connection_broke())
 }
 
@@ -381,7 +412,7 @@ impl Drop for CancelOnDrop<'_> {
             };
             // The slot travels with the cancellation, so the node reads the cancellation before the
             // request that reuses the slot.
-            self.stream.calls.send(cancel, open.in_flight);
+            self.stream.calls.send(cancel, [open.in_flight, open.bytes]);
         }
     }
 }

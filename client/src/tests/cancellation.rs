@@ -62,6 +62,32 @@ async fn until_all_tasks_end() {
 }
 
 #[tokio::test]
+async fn large_requests_wait_in_the_client_until_their_bytes_are_free() {
+    let (cluster, client) = one_node().await;
+    let value = Bytes::from(vec![0; 1_000_000]);
+    (0..12).for_each(|_| cluster.nodes[0].fault(Fault::Silence));
+    let mut puts = JoinSet::new();
+    for _ in 0..40 {
+        let (client, value) = (client.clone(), value.clone());
+        puts.spawn(async move {
+            let put = client.put("profiles", "large", value);
+            put.deadline(6 * LONG).await.is_ok()
+        });
+    }
+    until(|| cluster.unanswered() == 12).await;
+    client.get("profiles", "k").deadline(LONG).await.unwrap();
+    let seen = cluster.seen();
+    assert_eq!(seen.iter().filter(|it| it.command == "put").count(), 12);
+
+    // Both a cancellation and a reply free the bytes.
+    puts.shutdown().await;
+    for _ in 0..13 {
+        let put = client.put("profiles", "large", value.clone());
+        put.deadline(LONG).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn cancelled_calls_free_their_requests_at_the_node() {
     let (cluster, client) = one_node().await;
     // The node answers nothing, so only a cancellation can free a request.
