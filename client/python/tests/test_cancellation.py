@@ -68,6 +68,34 @@ def test_queued_write_that_times_out_was_not_applied(fakes):
     run(fakes.add("eu-1", in_flight_max=1), scenario)
 
 
+def test_large_requests_wait_in_the_client_until_their_bytes_are_free(fakes):
+    async def scenario(client):
+        value = bytes(1_000_000)
+        puts = [asyncio.ensure_future(client.put("k", str(it), value)) for it in range(40)]
+        sent = [await asyncio.to_thread(fakes.next) for _ in range(12)]
+        task, request = await send(fakes, client.get("k", "a"))
+        assert request.message.HasField("get")
+        request.reply()
+        await task
+        assert fakes.inbox.empty()
+
+        with pytest.raises(hansa.UnavailableError) as raised:
+            await client.put("k", "late", bytes(20_000), timeout=0.05)
+        assert (raised.value.reason, raised.value.applied) == ("DEADLINE_EXCEEDED", "no")
+
+        # Both a reply and a cancellation free the bytes.
+        sent[0].reply()
+        assert (await asyncio.to_thread(fakes.next)).body.key == b"12"
+        await cancel(puts[13])
+        await cancel(puts[1])
+        assert (await asyncio.to_thread(fakes.next)).body.key == b"14"
+        for put in puts:
+            put.cancel()
+        await asyncio.wait(puts)
+
+    run(fakes.add("eu-1", in_flight_max=13), scenario)
+
+
 def test_sent_write_that_times_out_may_have_been_applied(fakes, connect):
     fakes.add("eu-1")
     client = connect()

@@ -30,6 +30,11 @@ PING_AFTER = 1.0
 SILENT_AFTER = 1.0
 # The number of requests in flight if the node states no limit.
 IN_FLIGHT_DEFAULT = 1024
+# A request is large if its encoding has more bytes than this.
+SMALL_REQUEST_BYTES_MAX = 16 << 10
+# The maximum size of the large requests in flight. The node reads a stream in order, so a request that waited there for
+# memory would delay all later requests.
+LARGE_IN_FLIGHT_BYTES_MAX = 12 << 20
 # A stream stays confirmed for this many seconds, plus its round trip.
 CONFIRMED_FOR = 3.0
 
@@ -75,10 +80,36 @@ class _Moment:
 
 
 @dataclass
+class _Budget:
+    free: int
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    freed: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass
+class _Bytes:
+    """A large request's part of a budget. Requests get their parts in order."""
+
+    budget: _Budget
+    size: int
+
+    async def acquire(self) -> None:
+        async with self.budget.turn:
+            while self.budget.free < self.size:
+                self.budget.freed.clear()
+                await self.budget.freed.wait()
+            self.budget.free -= self.size
+
+    def release(self) -> None:
+        self.budget.free += self.size
+        self.budget.freed.set()
+
+
+@dataclass
 class _OpenRequest:
     reply: asyncio.Future[pb.PipeReply | None]
     """None means that the stream ended."""
-    slots: list[asyncio.Semaphore]
+    slots: list[asyncio.Semaphore | _Bytes]
     ticket: int = -1
     sent: _Moment = field(default_factory=_Moment.now)
 
@@ -100,6 +131,7 @@ class Pipe:
         self._ids = itertools.count(1)
         self._greeting: asyncio.Future[pb.PipeReply | None] = self._loop.create_future()
         self._open = {0: _OpenRequest(self._greeting, [])}
+        self._large_bytes = _Budget(LARGE_IN_FLIGHT_BYTES_MAX)
         self._pings: dict[int, _Moment] = {}
         self._confirmed = self._pinged = _Moment.now()
         # Wakes the requests that wait for a confirmation.
@@ -140,10 +172,13 @@ class Pipe:
         `before_send` may change the request or raise an exception. Cancelling the caller cancels the request.
         The request also waits for a confirmed stream, unless `gives_up` returns true.
         """
-        needed = [self._slots]
+        needed: list[asyncio.Semaphore | _Bytes] = [self._slots]
         if _wire.body_name(request) in ("changes", "pull"):
             # Reads that wait for changes have their own limit, so that they cannot block other calls.
             needed = [self._waiting_slots] if self.hello.waiting_max else [self._waiting_slots, self._slots]
+        if (size := request.ByteSize()) > SMALL_REQUEST_BYTES_MAX:
+            # The bytes come first, so that a request does not hold a slot while it waits for them.
+            needed.insert(0, _Bytes(self._large_bytes, size))
         with contextlib.ExitStack() as held:
             for slot in needed:
                 await slot.acquire()
@@ -181,7 +216,7 @@ class Pipe:
     def _send(self, request: pb.PipeRequest) -> int:
         return self.connection.send(self._stream, request.SerializeToString())
 
-    async def _exchange(self, request: pb.PipeRequest, slots: list[asyncio.Semaphore]) -> pb.PipeReply:
+    async def _exchange(self, request: pb.PipeRequest, slots: list[asyncio.Semaphore | _Bytes]) -> pb.PipeReply:
         if not self.is_open:
             raise NotSent
         request.id = request_id = next(self._ids)
