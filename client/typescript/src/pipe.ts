@@ -16,6 +16,13 @@ import * as wire from "./wire.js";
 const OUTBOX_REQUESTS = 64;
 /** The limit of requests in flight if the node does not report one. */
 const IN_FLIGHT_DEFAULT = 1024;
+/** A request is large if its encoding has more bytes than this. */
+const SMALL_REQUEST_BYTES_MAX = 16 << 10;
+/**
+ * The maximum size of the large requests in flight. The node reads a stream in order, so a request that waited there for
+ * memory would delay all later requests.
+ */
+const LARGE_IN_FLIGHT_BYTES_MAX = 12 << 20;
 
 /** Receives observations about the node, whether or not a call is waiting. */
 export interface PipeObserver {
@@ -27,11 +34,13 @@ export interface PipeObserver {
   broken(livedMs: number): void;
 }
 
+type Permits = [semaphore: Semaphore, count: number];
+
 interface OpenRequest {
   resolve(reply: wire.ReplyBody): void;
   reject(error: unknown): void;
   /** Released when the node no longer counts the request. */
-  slots: Semaphore[];
+  slots: Permits[];
   sentAt: Instant;
 }
 
@@ -57,6 +66,7 @@ export class Pipe {
   readonly #slots: Semaphore;
   /** For reads that wait for changes, so that they cannot delay other calls. */
   readonly #waitingSlots: Semaphore;
+  readonly #largeBytes = new Semaphore(LARGE_IN_FLIGHT_BYTES_MAX);
   readonly #outbox = new Semaphore(OUTBOX_REQUESTS);
   #nextId = 1n;
   #users = 0;
@@ -174,7 +184,7 @@ export class Pipe {
         prepare();
         data = encode(id, body);
       } catch (error) {
-        [...slots, this.#outbox].forEach((it) => it.release());
+        release([...slots, [this.#outbox, 1]]);
         throw error;
       }
       const reply = new Promise<wire.ReplyBody>((resolve, reject) => {
@@ -232,22 +242,25 @@ export class Pipe {
   }
 
   /** Takes a place in the outbox and the request's slots. Returns the slots. */
-  async #reserve(scope: Scope, body: wire.RequestBody): Promise<Semaphore[]> {
+  async #reserve(scope: Scope, body: wire.RequestBody): Promise<Permits[]> {
     const waits = body.case === "changes" || body.case === "pull";
-    const slots = [waits ? this.#waitingSlots : this.#slots];
+    const slots: Permits[] = [[waits ? this.#waitingSlots : this.#slots, 1]];
     // An older node has one limit for all requests.
-    if (waits && this.hello.waitingMax === 0) slots.push(this.#slots);
+    if (waits && this.hello.waitingMax === 0) slots.push([this.#slots, 1]);
+    const size = spareBytes(body, SMALL_REQUEST_BYTES_MAX) < 0 ? encode(this.#nextId, body).length : 0;
+    // The bytes come first, so that a request does not hold a slot while it waits for them.
+    if (size > SMALL_REQUEST_BYTES_MAX) slots.unshift([this.#largeBytes, size]);
     const waiting = new Scope(scope);
     waiting.onEnd(this.#scope.onEnd(() => waiting.end()));
-    const held: Semaphore[] = [];
+    const held: Permits[] = [];
     try {
-      for (const semaphore of [...slots, this.#outbox]) {
-        await semaphore.acquire(waiting);
-        held.push(semaphore);
+      for (const [semaphore, count] of [...slots, [this.#outbox, 1] as const]) {
+        await semaphore.acquire(waiting, count);
+        held.push([semaphore, count]);
       }
       return slots;
     } catch {
-      held.forEach((it) => it.release());
+      release(held);
       throw scope.ended ?? notSent();
     } finally {
       waiting.end();
@@ -261,7 +274,7 @@ export class Pipe {
     if (!request || !this.hello.supportsCancel) return;
     this.#open.delete(id);
     const cancel = toBinary(PipeRequestSchema, create(PipeRequestSchema, { id, cancel: true }));
-    this.#stream.write(cancel, () => request.slots.forEach((it) => it.release()));
+    this.#stream.write(cancel, () => release(request.slots));
   }
 
   #deliver({ id, body }: PipeReply): void {
@@ -277,7 +290,7 @@ export class Pipe {
     }
     if (!request) return;
     this.#open.delete(id);
-    request.slots.forEach((it) => it.release());
+    release(request.slots);
     request.resolve(body);
   }
 
@@ -285,6 +298,24 @@ export class Pipe {
     this.#ping = { id: this.#nextId++, sentAt: new Instant() };
     this.#stream.write(toBinary(PipeRequestSchema, create(PipeRequestSchema, { id: this.#ping.id, ping: true })));
   }
+}
+
+function release(held: Permits[]): void {
+  for (const [semaphore, count] of held) semaphore.release(count);
+}
+
+/** Subtracts an upper bound of a value's encoded size, so that a small request is encoded only once. Stops below 0. */
+function spareBytes(value: unknown, spare: number): number {
+  // A tag, and a length or a number.
+  spare -= 16;
+  if (typeof value === "string") return spare - 3 * value.length;
+  if (ArrayBuffer.isView(value)) return spare - value.byteLength;
+  if (typeof value !== "object" || value === null) return spare;
+  for (const field of Object.values(value)) {
+    if (spare < 0) break;
+    spare = spareBytes(field, spare);
+  }
+  return spare;
 }
 
 function notSent(): FailedAttempt {

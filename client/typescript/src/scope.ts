@@ -144,6 +144,7 @@ export async function withScope<T>(
 interface Waiter {
   /** Undefined once the waiter's scope has ended. */
   grant: (() => void) | undefined;
+  count: number;
   next?: Waiter;
 }
 
@@ -157,15 +158,16 @@ export class Semaphore {
     this.#free = permits;
   }
 
-  /** Takes a permit, unless it throws. */
-  async acquire(scope: Scope): Promise<void> {
+  /** Takes the permits, unless it throws. */
+  async acquire(scope: Scope, count = 1): Promise<void> {
     scope.throwIfEnded();
-    if (this.#free > 0) {
-      this.#free -= 1;
+    if (!this.#first && this.#free >= count) {
+      this.#free -= count;
       return;
     }
     await new Promise<void>((resolve, reject) => {
       const waiter: Waiter = {
+        count,
         grant: () => {
           remove();
           resolve();
@@ -174,6 +176,8 @@ export class Semaphore {
       const remove = scope.onEnd((ended) => {
         waiter.grant = undefined;
         reject(ended);
+        // The next waiter may need fewer permits.
+        this.release(0);
       });
       if (this.#last) this.#last.next = waiter;
       else this.#first = waiter;
@@ -181,14 +185,17 @@ export class Semaphore {
     });
   }
 
-  release(): void {
+  release(count = 1): void {
+    this.#free += count;
     while (this.#first) {
       const waiter = this.#first;
+      if (waiter.grant && waiter.count > this.#free) return;
       this.#first = waiter.next;
       if (!this.#first) this.#last = undefined;
-      if (waiter.grant) return waiter.grant();
+      if (!waiter.grant) continue;
+      this.#free -= waiter.count;
+      waiter.grant();
     }
-    this.#free += 1;
   }
 }
 
