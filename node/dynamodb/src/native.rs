@@ -56,6 +56,10 @@ pub(crate) struct SingleUseId {
 }
 
 /// The outcome of a write.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant is the usual result"
+)]
 pub(crate) enum Swap {
     /// The write was applied, and has given the row this etag.
     Done(Bytes, v1::ReplyHeader),

@@ -59,6 +59,7 @@ const TIME_TO_COMMIT: Duration = Duration::from_secs(1);
 const REPLY_GRACE: Duration = Duration::from_millis(100);
 
 /// The part of a [`Service`] that coordinates transactions.
+#[derive(Default)]
 pub(super) struct TransactionState {
     admission: Admission,
     queue: Queue<NodeMember>,
@@ -68,19 +69,6 @@ pub(super) struct TransactionState {
     capacity: Capacity,
     /// The sources of attempt IDs that no group is using.
     idle_ids: Mutex<Vec<AttemptIds>>,
-}
-
-impl Default for TransactionState {
-    fn default() -> TransactionState {
-        TransactionState {
-            admission: Admission::default(),
-            queue: Queue::default(),
-            kept_claims: KeptClaims::default(),
-            cleanup_time: Mutex::default(),
-            capacity: Capacity::default(),
-            idle_ids: Mutex::default(),
-        }
-    }
 }
 
 impl Service {
