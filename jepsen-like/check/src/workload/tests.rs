@@ -149,10 +149,10 @@ fn batches_read_several_current_keys() {
 }
 
 /// The calls of `service Kv` that are not operations in a history. `Pipe` carries the other calls. The simulator checks change streams with
-/// its readers, and `Clear` with the focus `reference`. The command line's tests cover streams and overlaps on real nodes.
+/// its readers, and `Clear` and `Touch` with the focus `reference`. The command line's tests cover streams and overlaps on real nodes.
 /// `Transact` has its own workloads and histories (`transactions.rs`). The simulator checks indexes with the focus `indexes`.
 /// `BatchWrite` carries the puts of some clients on real nodes.
-const NO_OPERATIONS: [&str; 11] = [
+const NO_OPERATIONS: [&str; 12] = [
     "Pipe",
     "BatchWrite",
     "Changes",
@@ -161,6 +161,7 @@ const NO_OPERATIONS: [&str; 11] = [
     "Consumers",
     "Overlap",
     "Clear",
+    "Touch",
     "Transact",
     "Indexes",
     "QueryIndex",

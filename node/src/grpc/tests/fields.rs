@@ -500,6 +500,14 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 (with(map(json!({"field": email, "put": "x"}))), DENIED),
             ]
         }
+        ("Kv", "Touch") => vec![
+            (register(json!({"ttl_ms": 60_000})), DENIED),
+            (
+                map(json!({"field": town, "ttl_ms": 60_000})),
+                r#""found":true"#,
+            ),
+            (map(json!({"field": email, "ttl_ms": 60_000})), DENIED),
+        ],
         ("Kv", "Scan") => vec![
             (register(json!({"key": ""})), "Lyon"),
             (register(json!({"key": "text"})), withheld),
