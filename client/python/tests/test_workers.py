@@ -304,6 +304,15 @@ def test_handler_that_cancels_itself_fails_and_the_run_continues(
     assert [it.why for it in total.failed] == ["CancelledError: ", "OSError: "]
 
 
+@pytest.fixture
+def interruptible():
+    """A background job of a shell inherits an ignored SIGINT, and Python then installs no handler for it."""
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, previous)
+
+
+@pytest.mark.usefixtures("interruptible")
 def test_interrupt_releases_the_change_of_the_callers_thread(node, connect, background, patient):
     def handler(delivery):
         assert threading.current_thread() is threading.main_thread()
@@ -320,6 +329,7 @@ def test_interrupt_releases_the_change_of_the_callers_thread(node, connect, back
     assert (served.result().done, sorted(served.result().released)) == (["a"], ["b", "c"])
 
 
+@pytest.mark.usefixtures("interruptible")
 def test_interrupt_lets_other_threads_finish(node, connect, background, handlers, patient):
     def serve():
         node.pull().reply(deliveries=[delivery(it) for it in "abc"])
