@@ -2,6 +2,7 @@
 //!
 //! `ci` runs the checks for every commit concurrently, and takes samples of the longest ones. `release-check` runs everything in full,
 //! one gate at a time. [`gates`] lists the gates, [`rotation`] selects the samples, [`lanes`] schedules and [`report`] summarizes.
+//! [`results`] records the results of the release check.
 
 mod cpu_time;
 mod debian_package;
@@ -9,6 +10,7 @@ mod earlier_release;
 mod gates;
 mod lanes;
 mod report;
+mod results;
 mod rotation;
 
 use std::path::Path;
@@ -68,7 +70,10 @@ impl Selection {
 /// Runs the selected gates, and continues after a failure so that one run reports everything. Returns true if all passed.
 pub(crate) fn run(root: &Path, selection: &Selection) -> anyhow::Result<bool> {
     if selection.is_full {
-        return run_in_sequence(root, &selection.gates, Scope::Full);
+        let all_passed = run_in_sequence(root, &selection.gates, Scope::Full)?;
+        let names: Vec<&str> = GATES.iter().map(|gate| gate.name).collect();
+        print_lines(results::progress(root, &names)?);
+        return Ok(all_passed);
     }
     let rotation = Rotation::find(root)?;
     let (variable, number) = (rotation::VARIABLE, rotation.0);
@@ -111,16 +116,27 @@ fn run_in_sequence(root: &Path, gates: &[&'static Gate], scope: Scope) -> anyhow
     let (began, mut outcomes) = (Instant::now(), Vec::new());
     for gate in gates {
         println!("xtask: {}", gate.name);
+        let commit = results::clean_commit(root);
         let (started, cpu_before) = (Instant::now(), cpu_time::used());
-        let verdict = Verdict::of(gate.run(root, scope)?);
+        let passed = gate.run(root, scope).unwrap_or_else(|error| {
+            eprintln!("xtask: {error:#}");
+            false
+        });
+        let verdict = Verdict::of(passed);
         let cpu = cpu_time::used().zip(cpu_before);
-        outcomes.push(Outcome {
+        let outcome = Outcome {
             name: gate.name,
             verdict,
             wall: started.elapsed(),
             cpu: cpu.map(|(after, before)| after.saturating_sub(before)),
             output: String::new(),
-        });
+        };
+        if scope == Scope::Full && !results::record(root, commit.as_deref(), &outcome)? {
+            println!(
+                "xtask: the result is not recorded, because the sources did not equal one commit"
+            );
+        }
+        outcomes.push(outcome);
     }
     Ok(summarize(&outcomes, began))
 }

@@ -1,7 +1,7 @@
 //! Repository checks and packaging, run as `cargo xtask COMMAND`. A *gate* is one check that a change must pass.
 //!
 //! - `cargo xtask ci` runs the gates for a commit. It writes only to the target directory.
-//! - `cargo xtask release-check` runs every gate in full.
+//! - `cargo xtask release-check` runs every gate in full, and records the results in `.ci/release-check.toml`.
 //! - `cargo xtask run` builds and starts a program of the test build; see [`test_build`].
 //! - `cargo xtask fix` formats the code and applies clippy's automatic fixes.
 //! - `cargo xtask tidy` checks the repository rules that the compiler cannot check; see [`tidy`].
@@ -38,7 +38,8 @@ usage: cargo xtask COMMAND
   ci               Run the checks for a commit, without changing source files
   ci --within SECONDS
                    Run the checks for a commit, and fail if they take longer
-  release-check    Run all checks in full, which takes hours
+  release-check    Run all checks in full, which takes hours, and record each result
+                   with its commit in .ci/release-check.toml
   run PROGRAM [ARGUMENT...]
                    Build a program, such as hansa-sim, in the test build and start it
   fix              Run cargo fmt and clippy --fix, which change source files

@@ -19,3 +19,11 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     }
     String::from_utf8(output.stdout).with_context(|| format!("{name}: output is not UTF-8"))
 }
+
+/// Returns a command that runs Git on the repository in `root`.
+pub(crate) fn git(root: &Path) -> Command {
+    let mut git = Command::new("git");
+    // Without `--git-dir`, sources that were unpacked inside another project would use that project's commit.
+    git.arg("--git-dir=.git").current_dir(root);
+    git
+}

@@ -23,9 +23,8 @@ pub(super) fn build(root: &Path) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(&folder)?;
     // The archive gives each file the time of the commit, so a second call compiles nothing.
     let archive = folder.with_extension("tar");
-    let mut git = Command::new("git");
-    git.args(["--git-dir=.git", "archive", "--output"]);
-    git.arg(&archive).arg(COMMIT).current_dir(root);
+    let mut git = tool::git(root);
+    git.args(["archive", "--output"]).arg(&archive).arg(COMMIT);
     tool::output(&mut git).with_context(|| {
         format!("cannot read release 0.4.0: use a Git clone that has the commit {COMMIT}")
     })?;

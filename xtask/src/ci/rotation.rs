@@ -1,7 +1,6 @@
 //! Selects the samples of the gates and the matrix, so that different commits test different parts.
 
 use std::path::Path;
-use std::process::Command;
 use std::{env, fs};
 
 use anyhow::Context;
@@ -31,10 +30,7 @@ impl Rotation {
     }
 
     fn of_commit(root: &Path) -> Option<Rotation> {
-        let mut git = Command::new("git");
-        // Without `--git-dir`, sources that were unpacked inside another project would use that project's commit.
-        git.args(["--git-dir=.git", "rev-parse", "HEAD"]);
-        let commit = tool::output(git.current_dir(root)).ok()?;
+        let commit = tool::output(tool::git(root).args(["rev-parse", "HEAD"])).ok()?;
         u32::from_str_radix(commit.get(..8)?, 16).ok().map(Rotation)
     }
 
