@@ -2,29 +2,37 @@
 
 use std::time::Duration;
 
-/// The upper bound of the first delay.
+/// The default upper bound of the first delay.
 const FIRST: Duration = Duration::from_millis(500);
 
-/// The upper bound of all delays, and so the longest time that a sink takes to notice the end of an outage.
+/// The default upper bound of all delays, and so the longest time that a sink takes to notice the end of an outage.
 pub(crate) const LONGEST: Duration = Duration::from_secs(30);
 
 /// The delays between the attempts of one operation.
 pub(crate) struct Backoff {
     bound: Duration,
+    longest: Duration,
 }
 
 impl Default for Backoff {
     fn default() -> Backoff {
-        Backoff { bound: FIRST }
+        Backoff::new(FIRST, LONGEST)
     }
 }
 
 impl Backoff {
+    pub(crate) const fn new(first: Duration, longest: Duration) -> Backoff {
+        Backoff {
+            bound: first,
+            longest,
+        }
+    }
+
     /// Returns a random delay in the upper half of the current bound, and doubles the bound. The randomness keeps sinks that
     /// failed together from retrying together.
     pub(crate) fn next_delay(&mut self) -> Duration {
         let delay = self.bound.mul_f64(0.5 + fastrand::f64() / 2.0);
-        self.bound = (self.bound * 2).min(LONGEST);
+        self.bound = (self.bound * 2).min(self.longest);
         delay
     }
 }

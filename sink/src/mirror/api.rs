@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::address::Address;
+use crate::backoff::Backoff;
 use crate::health::{Dependency, Health};
 
 pub(super) const NOT_FOUND: &str = "ResourceNotFoundException";
@@ -38,9 +39,8 @@ const FIRST_ATTEMPTS: u32 = 4;
 /// The attempts that share an invocation ID. Hansa applies them at most once, but recognizes them only for ten minutes.
 const ATTEMPTS_PER_ID: u32 = 10;
 
-/// The bounds of the pause between attempts. They are shorter than those of sinks, because an application may be waiting for `--finish`.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_LONGEST: Duration = Duration::from_secs(3);
+/// The delays between attempts. They are shorter than those of sinks, because an application may be waiting for `--finish`.
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 
 /// The part of a response that an error shows if the response is not an error of DynamoDB.
 const QUOTED_CHARS_MAX: usize = 200;
@@ -97,17 +97,6 @@ pub(super) fn is_kind(error: &anyhow::Error, kind: &str) -> bool {
         .is_some_and(|it| it.kind == kind)
 }
 
-/// Waits after this number of failed attempts, with exponential backoff and jitter.
-pub(super) async fn back_off(failures: u32) {
-    let bound = PAUSE_FIRST.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
-    sleep(
-        bound
-            .min(PAUSE_LONGEST)
-            .mul_f64(0.5 + fastrand::f64() / 2.0),
-    )
-    .await;
-}
-
 pub(super) struct Api {
     pub(super) address: Address,
     pub(super) health: Arc<Health>,
@@ -158,7 +147,7 @@ impl Api {
         };
         let what = || format!("{operation} of {url}/{} failed", self.address.table);
         let body = Bytes::from(serde_json::to_vec(request)?);
-        let (mut id, mut failures) = (Uuid::new_v4(), 0_u32);
+        let (mut id, mut failures, mut backoff) = (Uuid::new_v4(), 0_u32, BACKOFF);
         loop {
             let attempt = failures % ATTEMPTS_PER_ID + 1;
             let request: HttpRequest = Request::post(format!("{url}/"))
@@ -203,7 +192,7 @@ impl Api {
             if attempt == ATTEMPTS_PER_ID {
                 id = Uuid::new_v4();
             }
-            back_off(failures).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::api::{Api, back_off, is_kind};
+use super::api::{Api, BACKOFF, is_kind};
 use super::item::{Item, Key};
 
 /// DynamoDB's limits on the items of `BatchGetItem` and `BatchWriteItem`.
@@ -290,7 +290,7 @@ impl Table {
             .iter()
             .map(Key::to_json)
             .collect::<anyhow::Result<Vec<Json>>>()?;
-        let (mut items, mut failures) = (HashMap::new(), 0);
+        let (mut items, mut backoff) = (HashMap::new(), BACKOFF);
         loop {
             let mut request = Json::Null;
             request["RequestItems"][self.name()] = self.read_request(attributes);
@@ -303,8 +303,7 @@ impl Table {
             if rest.is_empty() {
                 return Ok(items);
             }
-            failures += 1;
-            back_off(failures).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 
@@ -328,7 +327,7 @@ impl Table {
     }
 
     async fn write_batch(&self, writes: &[(&Key, Option<&Item>)]) -> anyhow::Result<()> {
-        let (mut rest, mut failures) = (Vec::new(), 0);
+        let (mut rest, mut backoff) = (Vec::new(), BACKOFF);
         for (key, item) in writes {
             rest.push(match item {
                 Some(item) => json!({"PutRequest": {"Item": item}}),
@@ -343,8 +342,7 @@ impl Table {
             if rest.is_empty() {
                 return Ok(());
             }
-            failures += 1;
-            back_off(failures).await;
+            sleep(backoff.next_delay()).await;
         }
     }
 }
