@@ -43,6 +43,8 @@ use tokio::time::{Instant, sleep};
 
 use self::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
+use crate::terminal::hint::next_step;
+use crate::terminal::tls::TlsProblem;
 
 /// How many request numbers a command reserves in the session file while it runs. If the command is killed, the next command skips
 /// them, so no number is reused. A session has 2^32 numbers.
@@ -168,13 +170,11 @@ pub(crate) async fn query_statuses(reach: &ConnectionOptions) -> Vec<EndpointRep
 /// Derives the cluster's health from the endpoints' status. A replication lag above `stale` causes a warning.
 pub(crate) fn cluster_health(replies: &[EndpointReply<StatusReply>], stale: Duration) -> Health {
     let answer = |(url, reply): &EndpointReply<StatusReply>| -> Answer {
-        let describe = |error: Error| match is_setup_mistake(&error) {
-            true => format!("{}: {}", error.reason(), error.message()),
-            false if lacks_access_rules(&error) => format!(
-                "{}: {}; if this command has no credentials, pass --certs or set HANSA_CERTS",
-                error.reason(),
-                error.message()
-            ),
+        let describe = |error: Error| match is_setup_mistake(&error) || lacks_access_rules(&error) {
+            true => {
+                let next = next_step(&error, "", false);
+                format!("{}: {}; {next}", error.reason(), error.message())
+            }
             false => error.reason().to_owned(),
         };
         (url.clone(), reply.clone().map_err(describe))
@@ -190,14 +190,9 @@ pub(crate) fn lacks_access_rules(error: &Error) -> bool {
 
 /// Whether an error comes from this command's addresses, TLS settings or credentials, and so says nothing about the node's health.
 fn is_setup_mistake(error: &Error) -> bool {
-    // The SDK reports the causes of a failed connection only as text.
-    let mentions = |text: &str| error.message().contains(text);
     error.kind() == ErrorKind::Invalid
         || matches!(error.reason(), "UNAUTHENTICATED" | "ACCESS_DENIED")
-        || mentions("answered in plaintext")
-        || mentions("received fatal alert")
-        // No client can use a node whose own certificate has expired.
-        || (mentions("invalid peer certificate") && !mentions("expired"))
+        || TlsProblem::of(error.message()).is_some_and(TlsProblem::is_setup_mistake)
 }
 
 /// Fails if no endpoint has answered, and a mistake in the connection options explains that. A command that draws conclusions from

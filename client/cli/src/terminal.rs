@@ -8,7 +8,7 @@
 //!
 //! 1. `exit.rs`: the exit codes, and `Failure`, the error type of all commands.
 //! 2. `output.rs`: the output formats. `items.rs` adds those of transactions.
-//! 3. `hint.rs`: suggests a next step after an error.
+//! 3. `hint.rs`: suggests a next step after an error. `tls.rs` classifies TLS errors.
 //! 4. `interrupt.rs`: handles Ctrl-C and SIGTERM.
 //! 5. `text.rs`: encodes and escapes keys and values, and formats durations.
 //! 6. `parse.rs` and `numbers.rs`: parse option values and lists of number ranges.
@@ -23,3 +23,4 @@ pub(crate) mod output;
 pub(crate) mod parse;
 pub(crate) mod progress;
 pub(crate) mod text;
+pub(crate) mod tls;

@@ -11,6 +11,7 @@ use super::exit::{
     ACCESS, BACKUP, CONFLICT, CURSOR_FILE, ERASURE, LEVELS, LINKS, OF_TYPE, RESTORE, SITES,
     TABLE_IMPORT, TIME, TOPOLOGY,
 };
+use super::tls::TlsProblem;
 
 /// The command that runs this program: `hansa` if the shell finds it, a `cargo run` command inside the repository where it was
 /// built, and otherwise the path that it was started with.
@@ -190,43 +191,27 @@ fn of_index(error: &Error, hansa: &str) -> Option<String> {
 
 /// The next step when a certificate, rather than the network or the node, prevented a connection.
 fn of_certificate(error: &Error, hansa: &str) -> Option<String> {
-    // The SDK combines the failures of all endpoints into one message, so the causes are available only as text.
-    let mentions =
-        |text: &str| error.kind() == ErrorKind::Unreachable && error.message().contains(text);
-    if mentions(" expired on ") {
-        return Some(format!(
-            "renew this client's certificate with `{hansa} certs renew`"
-        ));
-    }
-    if error.message().contains("this node requires TLS") {
-        return Some(
-            "pass --certs or set HANSA_CERTS, and remove any http:// from the endpoints".to_owned(),
-        );
-    }
-    if mentions("answered in plaintext") {
-        return Some(
-            "this node does not use TLS: omit --certs and HANSA_CERTS, or write the endpoint with http://".to_owned(),
-        );
-    }
-    if error.applied() == Applied::No && may_be_rejected_certificate(error.message()) {
-        return Some(format!(
+    let is_unreachable = error.kind() == ErrorKind::Unreachable;
+    Some(match TlsProblem::of(error.message())? {
+        TlsProblem::ClientExpired if is_unreachable => {
+            format!("renew this client's certificate with `{hansa} certs renew`")
+        }
+        TlsProblem::ClientInPlaintext => {
+            "pass --certs or set HANSA_CERTS, and remove any http:// from the endpoints".to_owned()
+        }
+        TlsProblem::NodeInPlaintext if is_unreachable => {
+            "this node does not use TLS: omit --certs and HANSA_CERTS, or write the endpoint with http://".to_owned()
+        }
+        TlsProblem::ClientRejected | TlsProblem::Closed if error.applied() == Applied::No => format!(
             "the node may have rejected this client's certificate: check that the cluster's CA issued the certificate in --certs, or \
              create a new one with `{hansa} certs user`; otherwise retry"
-        ));
-    }
-    mentions("invalid peer certificate").then(|| {
-        format!(
+        ),
+        TlsProblem::NodeExpired | TlsProblem::NodeUntrusted if is_unreachable => format!(
             "the node's certificate was rejected: check that --certs has the cluster's current \
              ca.crt, and run `{hansa} config check` on the node"
-        )
+        ),
+        _ => return None,
     })
-}
-
-/// Whether an error message fits a node that has rejected the client's certificate. In TLS 1.3, that happens after the client has
-/// finished its handshake, so the client sees either the node's alert or only a closed connection.
-fn may_be_rejected_certificate(message: &str) -> bool {
-    message.contains("received fatal alert")
-        || (message.contains("https://") && message.contains("canceled: connection closed"))
 }
 
 /// The next step after an error about permissions, residency or erasure.
@@ -575,27 +560,6 @@ mod tests {
         let hint = |call| of_level("TOO_STALE", call, "hansa");
         assert!(hint("get").unwrap().contains("--level eventual"));
         assert_eq!((hint("changes"), hint("pull")), (None, None));
-    }
-
-    #[test]
-    fn a_rejected_certificate_is_recognized_with_and_without_the_alert() {
-        for (message, expected) in [
-            (
-                "https://a:1: connection error: received fatal alert: DecryptError",
-                true,
-            ),
-            (
-                "https://a:1: operation was canceled: connection closed",
-                true,
-            ),
-            (
-                "http://a:1: operation was canceled: connection closed",
-                false,
-            ),
-            ("https://a:1: tcp connect error: Connection refused", false),
-        ] {
-            assert_eq!(may_be_rejected_certificate(message), expected, "{message}");
-        }
     }
 
     #[test]
