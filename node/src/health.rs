@@ -39,9 +39,6 @@ pub type Answer = (String, Result<StatusReply, String>);
 /// The replication lag above which a check gives a warning by default.
 pub const LAG_WARNING: Duration = Duration::from_secs(30);
 
-/// The start of `StatusReply::awaiting` on a node that waits because of its `join` setting.
-pub(crate) const WAITS_TO_JOIN: &str = "the node has no data and waits to join a cluster";
-
 /// How long a node counts as just started, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
 
@@ -110,7 +107,7 @@ impl Health {
         let has_majority = members.iter().any(|it| reaches_majority(it));
         let domains = membership
             .newest
-            .filter(|it| !waits_to_join(it))
+            .filter(|it| !it.waits_to_join)
             .into_iter()
             .flat_map(|it| domains::warnings(it, &members));
         let mut findings: Vec<(Severity, String)> =
@@ -325,11 +322,6 @@ fn time_trouble(members: &[&StatusReply]) -> Option<(Severity, String)> {
     (!trouble.is_empty()).then(|| (Severity::Warning, trouble.clone()))
 }
 
-/// Whether a node waits because of its `join` setting. It has no links then, so it knows nothing about its peers or the network.
-fn waits_to_join(reply: &StatusReply) -> bool {
-    reply.awaiting.starts_with(WAITS_TO_JOIN)
-}
-
 /// Returns the finding for a cluster in which no responding node serves strong requests.
 fn strong_outage(answers: &[Answer], is_site: bool) -> Option<(Severity, String)> {
     let replies = || {
@@ -338,12 +330,14 @@ fn strong_outage(answers: &[Answer], is_site: bool) -> Option<(Severity, String)
             .filter_map(|(_, answer)| answer.as_ref().ok())
     };
     let is_closed = |reply: &StatusReply| reply.drained || reply.witness;
-    if replies().any(|reply| reply.strong_available && !is_closed(reply) && !waits_to_join(reply)) {
+    if replies().any(|reply| reply.strong_available && !is_closed(reply) && !reply.waits_to_join) {
         return None;
     }
     let what = match (replies().next(), replies().all(is_closed)) {
         (None, _) => "no node is responding",
-        _ if replies().all(waits_to_join) => "every responding node waits to join a cluster",
+        _ if replies().all(|it| it.waits_to_join) => {
+            "every responding node waits to join a cluster"
+        }
         (_, true) if replies().any(|it| it.witness) => {
             "every responding node is drained or is a witness"
         }
@@ -427,7 +421,8 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
         ));
     }
     let warning = |what| (Severity::Warning, what);
-    if waits_to_join(reply) {
+    // A waiting node has no links, so it knows nothing about its peers or the network.
+    if reply.waits_to_join {
         wrong.push(format!("{node} is not voting: {}", reply.awaiting));
         wrong.extend(local_problems(reply));
         return wrong.into_iter().map(warning).collect();

@@ -384,7 +384,8 @@ fn tolerance_follows_the_voting_regions_and_the_links_between_them() {
 fn a_node_that_waits_to_join_reports_only_that_and_not_the_network() {
     let mut waiting = says(0, &[]).1.unwrap();
     waiting.standing = Standing::Asking.into();
-    waiting.awaiting = WAITS_TO_JOIN.to_owned();
+    waiting.waits_to_join = true;
+    waiting.awaiting = "any text".to_owned();
     let health = Health::of(&[(String::new(), Ok(waiting))], STALE);
     let expected = [
         (
@@ -393,7 +394,7 @@ fn a_node_that_waits_to_join_reports_only_that_and_not_the_network() {
         ),
         (
             Severity::Warning,
-            format!("node-0 is not voting: {WAITS_TO_JOIN}"),
+            "node-0 is not voting: any text".to_owned(),
         ),
     ];
     assert_eq!(health.findings, expected);

@@ -139,6 +139,7 @@ impl Service {
                 Some(obstacle) => self.awaiting(obstacle, &status.peers),
                 None => self.join_obstacle().unwrap_or_default(),
             },
+            waits_to_join: status.obstacle.is_none() && self.is_joining(),
             lost_keyspaces: self.lost_keyspaces(),
             stuck_keyspaces: self.stuck_keyspaces(),
             index_warnings: [self.index_warnings(), self.unique_warnings()].concat(),

@@ -108,6 +108,7 @@ fn join_true_in_a_new_cluster_is_named_in_the_log_and_by_check() {
     let _node = files.start(1, "true");
     let remedy = "restart the node with `join` set to `auto`";
     files.until(1, "check", 2, remedy);
+    files.until(1, "check", 2, "every responding node waits to join");
     wait_until(|| match files.count_in_log(1, remedy) {
         1 => Ok(()),
         count => Err(format!("{count} lines")),

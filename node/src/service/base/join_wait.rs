@@ -24,11 +24,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use hansa_consistency::key::NodeId;
 
-use crate::health::WAITS_TO_JOIN;
 use crate::identity::{clear_waiting, mark_waiting};
 use crate::lock::lock;
 use crate::service::Service;
 use crate::settings::Names;
+
+const WAITS_TO_JOIN: &str = "the node has no data and waits to join a cluster";
 
 /// The state of the wait.
 pub(in crate::service) struct JoinWait {
