@@ -110,6 +110,7 @@ impl Service {
             region: names.region_name(status.region).to_owned(),
             epoch: names.epoch(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            stored_format: self.greeting().map_or(0, |it| it.written_format().into()),
             uptime_ms: self.started.elapsed().as_millis() as u64,
             standing: standing(&status.standing).into(),
             levels: self

@@ -28,7 +28,6 @@ use crate::commands::cluster::topology::keyspaces::ensure_strong_registers;
 use crate::connect::client_in;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::{ClusterCommandArgs, ConnectionOptions};
-use crate::connect::samples::Samples;
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::Output;
 use crate::terminal::parse::word;
@@ -183,8 +182,8 @@ fn check_regions(args: &InitArgs, cluster: &ClusterInfo) -> Result<(), Failure> 
 async fn check_format(nodes: &ReachableNodes) -> Result<(), Failure> {
     let capability = Capability::AwsSettings;
     for admin in nodes.all() {
-        let samples = Samples::parse(&admin.metrics().await?);
-        if capability.is_in(samples.count("hansa_format_written", &[]) as u64) {
+        // The status from the start of the command can be outdated, because a new cluster needs a moment to agree on its format.
+        if capability.is_in(admin.status().await?.stored_format) {
             return Ok(());
         }
     }
