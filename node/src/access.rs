@@ -53,6 +53,7 @@ pub use self::rules::{ANONYMOUS, ROOT, Token};
 #[allow(deprecated, reason = "released paths")]
 pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
 use crate::limits::CONFIRM_EVERY;
+use crate::lock::lock;
 use crate::settings::LiveNames;
 use crate::store::directory::replace_file;
 use crate::store::secret_file::SecretFile;
@@ -206,7 +207,7 @@ impl Access {
     /// If the rules cannot be saved. They are still in effect, and the next call tries again.
     pub(crate) fn take(&self, rules: &rules::Rules) -> io::Result<()> {
         // Ignore a poisoned lock, because the saved version number stays valid even if another thread panicked.
-        let mut on_disk = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut on_disk = lock(&self.on_disk);
         let completeness = |it: &rules::Rules| (it.version, it.count_secrets());
         if Some(completeness(rules)) > self.users().map(|it| completeness(&it.rules)) {
             let users = Users::of(rules.clone());
@@ -250,7 +251,7 @@ impl Access {
 
     /// Saves the secrets again if the data key has changed, or if the last attempt has failed.
     pub(crate) fn save_secrets(&self) -> io::Result<()> {
-        let _applying = self.on_disk.lock().unwrap_or_else(PoisonError::into_inner);
+        let _applying = lock(&self.on_disk);
         self.write_secrets()
     }
 

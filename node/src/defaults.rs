@@ -10,7 +10,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::KeyspaceId;
@@ -19,6 +19,7 @@ use hansa_consistency::request::Level;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
+use crate::lock::lock;
 use crate::settings::{Names, level_from, level_name};
 use crate::store::directory::replace_file;
 
@@ -235,8 +236,7 @@ impl DefaultLevels {
     }
 
     fn kept(&self) -> MutexGuard<'_, StoredLevels> {
-        // Poisoning is harmless: the stored levels are valid at every moment.
-        self.chosen.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.chosen)
     }
 }
 

@@ -117,7 +117,7 @@ mod wanted;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -148,6 +148,7 @@ use self::turns::DriverLoop;
 use crate::limits::{
     DEADLINE_GRACE, DISK_SILENT_MAX, MAILBOX_PEER_BYTES_MAX, MAILBOX_REQUEST_BYTES_MAX,
 };
+use crate::lock::lock;
 use crate::mutant::DiskRules;
 use crate::store::overlay::{Overlay, Pending};
 use crate::store::sequence::SequenceFile;
@@ -280,9 +281,9 @@ fn start_with(mut parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Res
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let progress = Arc::<GroupProgress>::default();
-    *crate::lock::lock(&progress.time) = parts.replica.time_status();
-    *crate::lock::lock(&progress.indexes) = parts.replica.index_progress();
-    *crate::lock::lock(&progress.unchecked) = parts.replica.unchecked_rows();
+    *lock(&progress.time) = parts.replica.time_status();
+    *lock(&progress.indexes) = parts.replica.index_progress();
+    *lock(&progress.unchecked) = parts.replica.unchecked_rows();
     let shared = PipelineShared {
         node: parts.config.node,
         store: Arc::clone(&parts.store),
@@ -420,7 +421,7 @@ impl Drop for RequestGuard<'_> {
 impl DriverHandle {
     /// Locks the counts of open requests. A poisoned lock is ignored, because the counts are valid at every moment.
     fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.open)
     }
 
     /// Sends a request to the replica. A reply to a write means that the write is as durable as its level promises. Dropping the
@@ -650,7 +651,7 @@ impl DriverHandle {
 
     /// The shards that the replica could not recover after a data loss. At least as recent as [`Self::status`].
     pub(crate) fn unrecoverable_shards(&self) -> Vec<ShardId> {
-        crate::lock::lock(&self.progress.unrecoverable).clone()
+        lock(&self.progress.unrecoverable).clone()
     }
 
     /// Whether the replica has the quorums of its regional shards. At least as recent as [`Self::status`].
@@ -660,7 +661,7 @@ impl DriverHandle {
 
     /// The time ranges in which this node may have lost writes. At least as recent as [`Self::status`].
     pub(crate) fn own_gaps(&self) -> Vec<Gap> {
-        crate::lock::lock(&self.progress.gaps).clone()
+        lock(&self.progress.gaps).clone()
     }
 
     /// Waits for a status that this handle has not seen yet, or until the driver ends.
@@ -811,7 +812,7 @@ impl DriverHandle {
 
     /// How cluster time relates to *calendar time*, which the clocks of a majority of regions show. At least as recent as [`Self::status`].
     pub(crate) fn time_status(&self) -> TimeStatus {
-        *crate::lock::lock(&self.progress.time)
+        *lock(&self.progress.time)
     }
 
     /// The current calendar time, in milliseconds since 1970. Use it for dates that users state. It can go back.

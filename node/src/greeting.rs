@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::FORMAT_3;
@@ -29,6 +29,7 @@ use hansa_proto::v1::PeerHello;
 
 use crate::driver::DriverHandle;
 use crate::format::{self, FORMAT};
+use crate::lock::lock;
 use crate::metrics::Metrics;
 use crate::settings::{LiveNames, Names};
 use crate::store::Store;
@@ -147,8 +148,7 @@ impl Greeting {
         if self.formats.agreed.load(Ordering::Acquire) >= format {
             return Some(true);
         }
-        let heard = self.formats.heard.lock();
-        let heard = heard.unwrap_or_else(PoisonError::into_inner);
+        let heard = lock(&self.formats.heard);
         if heard.written >= format {
             return Some(true);
         }
@@ -159,8 +159,7 @@ impl Greeting {
 
     /// Whether a node, which may be this node, is known to accept this format.
     pub(crate) fn reads(&self, node: NodeId, format: u8) -> bool {
-        let heard = self.formats.heard.lock();
-        let heard = heard.unwrap_or_else(PoisonError::into_inner);
+        let heard = lock(&self.formats.heard);
         match node == self.me {
             true => self.formats.most.max(heard.agreed) >= format,
             false => heard.newest.get(&node).is_some_and(|it| *it >= format),
@@ -253,8 +252,7 @@ impl Formats {
 
     /// The format that this node writes.
     pub fn written(&self) -> u8 {
-        let heard = self.heard.lock();
-        heard.unwrap_or_else(PoisonError::into_inner).written
+        lock(&self.heard).written
     }
 
     /// Records the newest format that a node reads.
@@ -273,8 +271,7 @@ impl Formats {
     }
 
     fn decide(&self, learn: impl FnOnce(&mut FormatState)) {
-        // Poisoning is harmless: the state is valid at every moment.
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = lock(&self.heard);
         learn(&mut heard);
         let all = heard.newest.len() >= heard.others;
         let common = heard.newest.values().copied().min();

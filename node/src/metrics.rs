@@ -33,7 +33,7 @@ pub(crate) mod verification;
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hansa_certs::chain::Validity;
@@ -49,6 +49,7 @@ use prometheus_client::registry::{Metric, Registry, Unit};
 
 use crate::driver::{Condition, GroupStats, Observer, ReadStats};
 use crate::limits::RENEW_BEFORE;
+use crate::lock::lock;
 use crate::settings::{LiveNames, Names};
 
 pub(crate) use self::http::pages;
@@ -752,9 +753,7 @@ impl Metrics {
 
     /// Locks the timer. Mutex poisoning is ignored, because each update is a single call that leaves the timer valid.
     fn disk_timer(&self) -> MutexGuard<'_, DiskWaitTimer> {
-        self.disk_timer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.disk_timer)
     }
 
     /// Updates the metrics from the replica's status. Called before the metrics are read.

@@ -26,7 +26,7 @@ mod request_ids;
 mod trips;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
@@ -49,6 +49,7 @@ use crate::greeting::Greeting;
 #[allow(deprecated, reason = "a released path")]
 pub use crate::legacy::StartArguments;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
+use crate::lock::lock;
 use crate::metrics::{Direction, Metrics};
 use crate::residency::Border;
 use crate::service::Service;
@@ -124,7 +125,7 @@ impl Oversized {
 
     fn is_news(&self, kind: &'static str, now: Instant) -> bool {
         // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the map invalid.
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = lock(&self.0);
         let last = logged.get(kind);
         let news =
             last.is_none_or(|last| now.duration_since(*last) >= OVERSIZED_MESSAGE_LOG_INTERVAL);

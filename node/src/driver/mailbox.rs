@@ -31,6 +31,7 @@ use super::failure::Failure;
 pub(super) use super::reply::ReplySender;
 use super::tips::{ChangeSource, Demand, NewestTip};
 use crate::limits::MAILBOX_EVENT_BYTES;
+use crate::lock::lock;
 
 /// The waiting requests of one caller, ordered by ID. The requests are large, so they are boxed to keep moves cheap.
 type RequestQueue = VecDeque<(OpId, Box<Request>, ReplySender)>;
@@ -293,7 +294,7 @@ impl Mailbox {
 
     /// Locks the queues. A poisoned lock is ignored, because each change of a queue is a single call that a panic cannot leave half done.
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// Wakes the driver only if it is waiting. A notification costs a system call even without a waiter

@@ -94,7 +94,7 @@ pub(super) struct GroupProgress {
 impl GroupProgress {
     /// Records a failure, unless that life of the replica has already failed. Returns the first failure of that life.
     fn fail(&self, failure: Failure, mailbox: &Mailbox) -> Failure {
-        let mut slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = lock(&self.failure);
         match &*slot {
             Some(first) if first.life >= failure.life => first.clone(),
             _ => {
@@ -107,7 +107,7 @@ impl GroupProgress {
 
     /// The failure that ended this life of the replica, if any.
     fn failure_of(&self, life: u64) -> Option<Failure> {
-        let slot = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = lock(&self.failure);
         slot.clone().filter(|failure| failure.life == life)
     }
 

@@ -1,12 +1,13 @@
 //! Creates and removes the series that name a peer. A removed node leaves no series behind.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hansa_consistency::key::NodeId;
 use prometheus_client::metrics::family::Family;
 
 use super::{Direction, Metrics, PeerLabels, Traffic, peer_labels};
+use crate::lock::lock;
 
 /// The kinds of messages that have been counted. A metric family cannot list its series, so removing them requires all label values.
 #[derive(Clone, Debug, Default)]
@@ -19,7 +20,7 @@ impl Kinds {
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<&'static str>> {
         // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the set invalid.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

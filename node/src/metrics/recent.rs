@@ -2,8 +2,10 @@
 //!
 //! A histogram covers all time since startup, so it shows neither the start nor the end of contention.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use crate::lock::lock;
 
 /// A median covers the current window and the one before it.
 const WINDOW: Duration = Duration::from_secs(30);
@@ -55,7 +57,7 @@ impl RecentDurations {
 
     /// The number of recent durations, and their median in microseconds.
     pub(super) fn median(&self, now: Moment) -> Option<(u64, u32)> {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = lock(&self.0);
         windows.advance(now);
         let mut micros = [&windows.previous.micros[..], &windows.current.micros].concat();
         micros.sort_unstable();

@@ -4,7 +4,7 @@
 //! from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hansa_proto::v1;
 use prometheus_client::metrics::counter::Counter;
@@ -13,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{Labels, PeerLabels, Seconds, put};
+use crate::lock::lock;
 
 /// The values of `HubStatus.state`.
 const HUB_STATES: [&str; 5] = ["connecting", "online", "offline", "rejected", "diverged"];
@@ -115,7 +116,7 @@ impl SiteMetrics {
 
     fn lock_exported(&self) -> MutexGuard<'_, ExportedSeries> {
         // Poisoning is harmless: at worst, a series is not removed.
-        self.exported.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.exported)
     }
 }
 

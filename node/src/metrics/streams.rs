@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hansa_consistency::replica::Status;
 use hansa_proto::v1;
@@ -12,6 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::{PeerLabels, put};
+use crate::lock::lock;
 
 /// The commands that wait for changes. Their latency does not reflect the node's performance.
 pub(crate) const WAITS: [&str; 2] = ["changes", "pull"];
@@ -87,9 +88,7 @@ impl StreamMetrics {
     }
 
     fn lock_stalled_labels(&self) -> MutexGuard<'_, BTreeSet<PeerLabels>> {
-        // Poisoning is harmless: the set is valid at every moment.
-        let labels = self.stalled_labels.lock();
-        labels.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.stalled_labels)
     }
 
     pub(super) fn status(&self, status: &Status) {

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -35,6 +35,7 @@ use crate::failure::{garbled_peer, refused_peer};
 use crate::format;
 use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
+use crate::lock::lock;
 use crate::metrics::{Direction, Traffic};
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Service;
@@ -251,7 +252,7 @@ impl RejectionLog {
 
     /// Locks the counts. Mutex poisoning is ignored, because the counts are valid at every moment.
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Option<NodeId>, RejectionCount>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.places)
     }
 }
 

@@ -10,7 +10,7 @@
 //! as soon as it is the next in the queue.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hansa_proto::v1::PeerFrame;
 use hansa_proto::v1::peer_frame::Body;
@@ -19,6 +19,7 @@ use tokio::sync::Notify;
 
 use super::request_ids::QueuedRequestIds;
 use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX, PACKED_FRAME_BYTES};
+use crate::lock::lock;
 use crate::wire::Packable;
 
 /// The initial capacity of a shared frame, in bytes. A few small messages fit without a reallocation.
@@ -127,7 +128,7 @@ impl Inner {
 impl Outbox {
     /// Locks the queue. Mutex poisoning is ignored, because each update is a single call that leaves the queue valid.
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.inner)
     }
 
     /// Opens an empty queue for a new stream, and returns the stream's number. Older streams receive no more parcels.

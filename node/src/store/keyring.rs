@@ -25,6 +25,7 @@ use self::file::{DataKey, FileKey, Listed};
 use super::{Store, StoreError};
 use crate::cipher::{Cipher, NONCE_BYTES, fresh_secret};
 use crate::limits::DATA_KEYS_MAX;
+use crate::lock::lock;
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::provider::Provider;
 
@@ -326,7 +327,7 @@ impl Keyring {
 
     fn kept(&self) -> MutexGuard<'_, KeyringState> {
         // Lock poisoning is ignored, because the state still matches the key file after a panic in another thread.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.kept)
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use hansa_consistency::port::Family;
@@ -13,6 +13,7 @@ use super::directory::sync_names;
 use super::keyring::Keyring;
 use super::record;
 use crate::format::FORMAT;
+use crate::lock::lock;
 
 /// The record key that the checksum and the encryption cover. No record of the store has it.
 const RECORD_KEY: &[u8] = b"secret-file";
@@ -90,7 +91,7 @@ impl SecretFile {
 
     fn saved(&self) -> MutexGuard<'_, Option<(Vec<u8>, Option<u32>)>> {
         // The value is only ever replaced as a whole, so a poisoned lock is harmless.
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.saved)
     }
 }
 

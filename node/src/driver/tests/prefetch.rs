@@ -42,7 +42,7 @@ impl Gate {
         let is_closed = |selector: &mut Option<Selector>| {
             selector.as_ref().is_some_and(|it| it(access, family, key))
         };
-        let mut selector = crate::lock::lock(&self.closed_for);
+        let mut selector = lock(&self.closed_for);
         if is_closed(&mut selector) {
             assert_ne!(std::thread::current().name(), Some("hansa-driver"));
             self.blocked.send_modify(|blocked| *blocked += 1);
@@ -54,7 +54,7 @@ impl Gate {
     }
 
     fn close(&self, selector: impl Fn(Access, Family, &[u8]) -> bool + Send + 'static) {
-        *crate::lock::lock(&self.closed_for) = Some(Box::new(selector));
+        *lock(&self.closed_for) = Some(Box::new(selector));
     }
 
     /// Blocks the reads of these rows and of their *slots*, the records that hold a row's acceptor state for strong operations.
@@ -65,7 +65,7 @@ impl Gate {
     }
 
     fn open(&self) {
-        *crate::lock::lock(&self.closed_for) = None;
+        *lock(&self.closed_for) = None;
         self.opened.notify_all();
     }
 

@@ -1,6 +1,6 @@
 //! Determines which consistency levels the node can serve now.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use hansa_consistency::configuration::Stage;
@@ -10,6 +10,7 @@ use hansa_consistency::request::Level;
 
 use crate::driver::Condition;
 use crate::limits::STATUS_SILENT_MAX;
+use crate::lock::lock;
 use crate::metrics::{self, Metrics};
 use crate::service::Service;
 use crate::settings::Names;
@@ -78,7 +79,7 @@ impl DriverWatchdog {
     /// Whether the latest `status` is stale at `now`. Must be called every [`HEALTH_INTERVAL`](crate::limits::HEALTH_INTERVAL).
     fn is_silent(&self, status: &Arc<Status>, now: Instant) -> bool {
         // Ignore mutex poisoning: the status and its time are replaced in one assignment.
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         if !Arc::ptr_eq(&last.0, status) {
             *last = (Arc::clone(status), now);
         }

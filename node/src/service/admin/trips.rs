@@ -1,13 +1,14 @@
 //! The round-trip times between other regions, as reported by their nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::replica::Status;
 use hansa_proto::v1;
 
+use crate::lock::lock;
 use crate::settings::Names;
 
 /// The latest report of each node.
@@ -19,7 +20,7 @@ impl Trips {
     pub(crate) fn heard(&self, from: NodeId, mut trips: Vec<v1::PeerTrip>) {
         trips.truncate(REGIONS_MAX);
         // Ignore mutex poisoning: the only update is a single insertion, so a panic cannot leave the map invalid.
-        let mut heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = lock(&self.0);
         heard.insert(from, trips);
     }
 
@@ -30,7 +31,7 @@ impl Trips {
         names: &Names,
         status: &Status,
     ) -> Vec<v1::RegionTrip> {
-        let heard = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = lock(&self.0);
         let mut shortest: BTreeMap<(RegionId, RegionId), u64> = BTreeMap::new();
         let others = status
             .peers

@@ -1,29 +1,30 @@
 //! Remembers the keyspaces whose changes a continuous backup has recently read from this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use hansa_consistency::key::KeyspaceId;
 use tokio::time::Instant;
 
+use crate::lock::lock;
 use crate::service::Service;
 
 /// How long a read counts. A backup reads each keyspace at least every 10 seconds, and this time also covers its restart.
 const READ_LASTS: Duration = Duration::from_secs(600);
 
-/// The time of each keyspace's last read. The map is valid at every moment, so a poisoned mutex is ignored.
+/// The time of each keyspace's last read.
 #[derive(Default)]
 pub(super) struct BackupReads(Mutex<BTreeMap<KeyspaceId, Instant>>);
 
 impl BackupReads {
     fn note(&self, keyspace: KeyspaceId) {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = lock(&self.0);
         reads.insert(keyspace, Instant::now());
     }
 
     fn recent(&self) -> Vec<u32> {
-        let mut reads = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reads = lock(&self.0);
         reads.retain(|_, at| at.elapsed() < READ_LASTS);
         reads.keys().map(|it| u32::from(it.0)).collect()
     }

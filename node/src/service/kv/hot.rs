@@ -3,8 +3,8 @@
 //! The algorithm is Space-Saving (Metwally, Agrawal and El Abbadi, ICDT 2005) with [`HOT_KEYS_COUNTED`] counters. A key
 //! without a counter takes over the smallest counter. The reported count excludes the amount that the key inherited.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use hansa_backup::tables::CATALOG;
@@ -13,6 +13,7 @@ use hansa_consistency::unstable::Command;
 use hansa_proto::v1;
 
 use crate::limits::{HOT_KEYS_COUNTED, HOT_KEYS_SAMPLE, HOT_KEYS_SHOWN, HOT_KEYS_WINDOW};
+use crate::lock::lock;
 use crate::settings::Names;
 
 /// One node's counters.
@@ -71,7 +72,7 @@ impl HotKeys {
 
     fn count(&self, keyspace: u16, key: RowParts, weight: u64, now: Instant) {
         // A panic in another thread can only leave the counters slightly inaccurate.
-        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = lock(&self.windows);
         windows.turn(now);
         if windows.now.is_empty() {
             self.requests.store(1, Ordering::Relaxed);
@@ -100,7 +101,7 @@ impl HotKeys {
     /// The hot keys of the last window, hottest first. A key must have more than the weight of one sample, because any key can be
     /// sampled once. The catalog of DynamoDB tables is omitted, because the nodes themselves poll its rows.
     pub(in crate::service) fn hottest(&self, names: &Names, now: Instant) -> Vec<v1::HotKey> {
-        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = lock(&self.windows);
         windows.turn(now);
         let seconds = HOT_KEYS_WINDOW.as_secs_f64();
         let sure = |it: &Counter| it.count - it.inherited;

@@ -1,12 +1,13 @@
 //! Logs slow requests, without their keys or values. The log is limited to one line per second, because a stalled disk
 //! or link makes every request slow.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hansa_proto::v1;
 
 use crate::limits::SLOW_LOG_INTERVAL;
+use crate::lock::lock;
 
 /// The log of slow requests.
 #[derive(Debug)]
@@ -78,8 +79,7 @@ impl SlowLog {
     /// If a line may be logged now, returns the number of slow requests that were skipped since the last line. Otherwise counts
     /// this request as skipped.
     fn try_log(&self, now: Instant) -> Option<u64> {
-        // Ignore mutex poisoning: the time and the count are valid at every moment.
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = lock(&self.state);
         let (last, unsaid) = &mut *state;
         if last.is_some_and(|last| now.saturating_duration_since(last) < SLOW_LOG_INTERVAL) {
             *unsaid += 1;

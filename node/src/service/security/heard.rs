@@ -2,11 +2,12 @@
 //! keyspaces.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1::PeerKnown;
 
+use crate::lock::lock;
 use crate::service::Service;
 use crate::store::Engine;
 
@@ -19,8 +20,7 @@ pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerKnown>>);
 
 impl PeerReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
-        // Ignore mutex poisoning: the entries are valid at every moment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Resets a peer's report after a handshake, because the peer may now run another version or have other settings.

@@ -2,7 +2,7 @@
 //! repeatedly, so the list needs neither storage nor consensus.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use hansa_proto::v1;
@@ -10,6 +10,7 @@ use hansa_proto::v1;
 use crate::access::Credentials;
 use crate::failure::Failure;
 use crate::limits::{JOINING_KEPT_FOR, NAME_BYTES_MAX, NODES_MAX};
+use crate::lock::lock;
 use crate::service::Service;
 use crate::settings::{
     Fleet, Names, NodePool, NodeSettings, RegionSettings, Zones, address_problem, is_name,
@@ -37,7 +38,7 @@ impl JoiningNodes {
         now: Instant,
     ) -> MutexGuard<'_, BTreeMap<String, JoiningNode>> {
         // The map stays consistent even if another thread panicked.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         all.retain(|name, it| now < it.heard + JOINING_KEPT_FOR && !takes_part(names, name));
         all
     }

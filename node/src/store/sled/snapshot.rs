@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use hansa_consistency::key::Order;
@@ -12,6 +12,7 @@ use hansa_consistency::port::{Family, Write};
 
 use super::descending::{Descending, Item};
 use super::{SledState, failure, item_key};
+use crate::lock::lock;
 use crate::store::raw::{FROZEN_FAMILIES, RawView, ShardRange, Visit, guarded};
 use crate::store::{Engine, StoreError};
 
@@ -46,8 +47,7 @@ impl Overwritten {
     }
 
     fn of(&self, family: Family) -> MutexGuard<'_, OldValues> {
-        let old = self.values[family as usize].lock();
-        old.unwrap_or_else(PoisonError::into_inner)
+        lock(&self.values[family as usize])
     }
 
     /// Saves the values that `writes` are about to overwrite, which it reads through `current`.
