@@ -139,6 +139,22 @@ impl Pool {
     }
 }
 
+/// Waits in a queue. Returns `None` once the time that `stalls_at` returns has passed without changing. That time must change whenever
+/// the queue advances.
+async fn wait_until_stalled<T>(
+    mut waiting: impl Future<Output = T> + Unpin,
+    stalls_at: impl Fn() -> Instant,
+) -> Option<T> {
+    loop {
+        let deadline = stalls_at();
+        match timeout_at(deadline, &mut waiting).await {
+            Ok(output) => return Some(output),
+            Err(_) if stalls_at() == deadline => return None,
+            Err(_) => {}
+        }
+    }
+}
+
 impl Budget {
     /// Creates a budget that reports the total of its charges to `charged`.
     pub(crate) fn new(charged: Gauge) -> Arc<Budget> {
@@ -314,17 +330,13 @@ impl Budget {
         bytes: usize,
         patience: Duration,
     ) -> Option<Charge> {
-        let mut waiting = pin!(self.wait(BudgetPart::Requests, holder, bytes, patience));
-        let advanced_at = || lock(&self.requests.queue).shares.advanced_at(holder);
-        loop {
-            let before = advanced_at();
-            let stalls_at = before.unwrap_or_else(Instant::now) + MEMORY_WAIT;
-            match timeout_at(stalls_at, waiting.as_mut()).await {
-                Ok(charge) => return charge,
-                Err(_) if advanced_at() == before => return None,
-                Err(_) => {}
-            }
-        }
+        let waiting = pin!(self.wait(BudgetPart::Requests, holder, bytes, patience));
+        let began = Instant::now();
+        let stalls_at = move || {
+            let advanced_at = lock(&self.requests.queue).shares.advanced_at(holder);
+            advanced_at.unwrap_or(began) + MEMORY_WAIT
+        };
+        wait_until_stalled(waiting, stalls_at).await?
     }
 
     /// Whether a connection holds more of a part than another connection that waits for that part. The bodies of waiting requests have

@@ -9,8 +9,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
+use super::wait_until_stalled;
 use crate::limits::{MEMORY_WAIT, PIPE_REMOTE_MAX};
 use crate::lock::lock;
 
@@ -56,20 +57,14 @@ impl RemotePlaces {
         patience: Duration,
         lacks_peer: impl Fn() -> bool,
     ) -> Option<RemotePlace<'_>> {
-        let mut waiting = pin!(timeout(patience, self.free.acquire()));
-        loop {
-            let stalls_at = *lock(&self.stalls_at).get_or_insert(Instant::now() + MEMORY_WAIT);
-            let may_stall = lacks_peer();
-            let check_at = match may_stall {
-                true => stalls_at,
-                false => Instant::now() + MEMORY_WAIT,
-            };
-            match timeout_at(check_at, waiting.as_mut()).await {
-                Ok(permit) => return Some(self.place(permit.ok()?.ok()?)),
-                Err(_) if may_stall && *lock(&self.stalls_at) == Some(stalls_at) => return None,
-                Err(_) => {}
-            }
-        }
+        let waiting = pin!(timeout(patience, self.free.acquire()));
+        let stalls_at = move || {
+            let postponed = Instant::now() + MEMORY_WAIT;
+            let stalls_at = *lock(&self.stalls_at).get_or_insert(postponed);
+            if lacks_peer() { stalls_at } else { postponed }
+        };
+        let permit = wait_until_stalled(waiting, stalls_at).await?;
+        Some(self.place(permit.ok()?.ok()?))
     }
 }
 
