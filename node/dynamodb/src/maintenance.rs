@@ -5,6 +5,8 @@
 
 pub(crate) mod followers;
 mod overlap;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -151,7 +153,7 @@ impl Maintenance {
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let _turn = this.turns.acquire().await;
-            match this.run_reserved(&job, work).await {
+            match Self::run_reserved(&this.node, &job, work).await {
                 Ok(()) => {}
                 Err(error) if error.is_temporary() => tracing::debug!(
                     job,
@@ -168,10 +170,14 @@ impl Maintenance {
         });
     }
 
-    async fn run_reserved(&self, job: &str, work: BoxFuture<'_, Result<Duration>>) -> Result<()> {
+    async fn run_reserved(
+        node: &LocalNode,
+        job: &str,
+        work: BoxFuture<'_, Result<Duration>>,
+    ) -> Result<()> {
         let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
         let began = Instant::now();
-        if let Swap::Stale(_) = Native::new(&self.node)
+        if let Swap::Stale(_) = Native::new(node)
             .swap(&row, &Observed::default(), value.clone(), RESERVATION_LASTS)
             .await?
         {
@@ -180,7 +186,7 @@ impl Maintenance {
         let renew = async {
             loop {
                 sleep(RESERVATION_LASTS / 3).await;
-                let native = Native::new(&self.node);
+                let native = Native::new(node);
                 // After a failure, another node may also start the job, which is harmless.
                 let _ = native.set(&row, value.clone(), RESERVATION_LASTS).await;
             }
@@ -191,7 +197,7 @@ impl Maintenance {
         };
         // The waits for other regions cause no load, so they count toward the interval.
         let pause = interval.saturating_sub(began.elapsed()).max(PAUSE_MIN);
-        let native = Native::new(&self.node);
+        let native = Native::new(node);
         native.set(&row, value, pause).await.map(drop)
     }
 
@@ -397,21 +403,5 @@ fn count(statistics: &mut Statistics, table: &Table, item: &Item) {
     for (name, size) in entries.chain([("", size_of(item))]).filter(|it| it.1 > 0) {
         let [items, bytes] = statistics.entry(name.to_owned()).or_default();
         (*items, *bytes) = (*items + 1, *bytes + size as u64);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{EXPIRY_AGE_MAX_S, expired_between};
-
-    #[test]
-    fn sweep_deletes_only_items_that_are_expired_at_both_times() {
-        let (now, day) = (1_800_000_000, 86_400);
-        let between = |passed: u64, latest: u64| expired_between(passed * 1000, latest * 1000);
-        let oldest = now - EXPIRY_AGE_MAX_S;
-        assert_eq!(between(now, now), Some([oldest, now]));
-        assert_eq!(between(now, now + day), Some([oldest + day, now]));
-        // Clocks that fall back to 1970 must not delete the items whose expiry time is 0.
-        assert_eq!(between(day, now), None);
     }
 }
