@@ -1,5 +1,6 @@
 //! Tests that start, query, stop and kill complete nodes in this process, on loopback addresses.
 
+mod backup_reports;
 mod barriers;
 mod certs;
 mod changes;
