@@ -8,7 +8,9 @@
 //! votes that it has lost.
 //!
 //! The file `waiting` next to it exists while a node with an empty store waits to join a cluster. It is durably removed before the node
-//! can serve or vote. Nothing depends on the layout until then, so the node may restart with any topology file of its cluster.
+//! can serve or vote. Nothing depends on the layout until then, so the node may restart with any topology file of its cluster. Even a
+//! stale `waiting` cannot make a node vote with forgotten votes: another layout quarantines the store, and the core's startup check then
+//! treats the node like one with a replaced disk.
 
 use std::fs;
 use std::io;

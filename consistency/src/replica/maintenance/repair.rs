@@ -14,7 +14,8 @@
 //! overwritten. Building a sketch reads every row, so it also finds damaged records.
 //!
 //! A comparison that only counts rows must not report such a row. If it finds differences, it is repeated after a pause, and counts the
-//! rows that both replicas still have in the same states.
+//! rows that both replicas still have in the same states. This affects only the report: such a comparison merges no rows, and one that
+//! repairs rows is never filtered in this way.
 //!
 //! A *sweep* is a queue of comparisons. A scan of the rows runs in short *steps*, with pauses between them.
 //!

@@ -2,10 +2,13 @@
 //!
 //! A node cannot tell from its own disk whether its cluster is new. If it served with only its topology file, it could form a quorum with
 //! other empty nodes next to a running cluster. So it waits for a peer's configuration, and restarts with it (`topology/offer.rs`).
+//! The writes that such a quorum acknowledges never reach the cluster, so their safety depends on this wait. The simulator does not run it,
+//! because the wait comes before the choice of a topology. `client/cli/tests/integration/empty_nodes.rs` tests it.
 //!
 //! With `join = "auto"`, handshakes with the same file and no configuration also end the wait, in two cases:
 //!
-//! - Every other node of the file has sent one. No node of the file then belongs to any other topology, so the cluster is new.
+//! - Every other node of the file has sent one. No node of the file then knows another topology, so the cluster counts as new. This is
+//!   wrong only if the cluster has outgrown the file, and all nodes of the file have lost their disks. `topology/offer.rs` ends that case.
 //! - One comes from a peer that is not waiting. That peer has stored data under this file, has ended its own wait by one of these rules,
 //!   or was started without `join`, by which the operator declares that the file describes the cluster. So the file's cluster already
 //!   exists, and this node does not found a second one.
