@@ -5,7 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use hansa_client::{Client, Consistency};
+use hansa_client::{Applied, Client, Consistency, Error};
+use hansa_test_support::eventually;
 
 use crate::receiver::{Receiver, status};
 use crate::restore::{back_up, check, check_all, mark};
@@ -18,32 +19,48 @@ const WORKERS: usize = 6;
 
 const RESTORED_TIMES: usize = 4;
 
+/// Repeats a call that was rejected for lack of a quorum, and not applied. A node on a busy machine can consider its peers unreachable, and
+/// a client with one endpoint cannot move to another region.
+async fn with_quorum<T>(call: impl AsyncFn() -> Result<T, Error>) -> T {
+    eventually(async || match call().await {
+        Err(error) if error.reason() == "QUORUM_UNREACHABLE" && error.applied() == Applied::No => {
+            Err(error.to_string())
+        }
+        ended => Ok(ended.unwrap()),
+    })
+    .await
+}
+
 /// Moves two units from one account to an account in each keyspace.
 async fn transfer(client: &Client, worker: usize) -> String {
-    let transaction = client
-        .transact()
-        .deadline(Duration::from_secs(20))
-        .add("checking", format!("{worker}/from"), -2)
-        .add("checking", format!("{worker}/to"), 1)
-        .add("savings", format!("{worker}/to"), 1);
-    transaction.await.unwrap().transaction_id.unwrap()
+    let transact = async || {
+        client
+            .transact()
+            .deadline(Duration::from_secs(20))
+            .add("checking", format!("{worker}/from"), -2)
+            .add("checking", format!("{worker}/to"), 1)
+            .add("savings", format!("{worker}/to"), 1)
+            .await
+    };
+    with_quorum(transact).await.transaction_id.unwrap()
+}
+
+async fn balance(client: &Client, keyspace: &str, key: String) -> i64 {
+    let get = async || {
+        client
+            .get(keyspace, key.clone())
+            .level(Consistency::Strong)
+            .await
+    };
+    let got = with_quorum(get).await;
+    got.bytes()
+        .map_or(0, |it| str::from_utf8(it).unwrap().parse().unwrap())
 }
 
 async fn total(client: &Client, keyspace: &str) -> i64 {
     let keys = (0..WORKERS).flat_map(|it| [format!("{it}/from"), format!("{it}/to")]);
-    let reads = keys.map(|key| {
-        client
-            .get(keyspace, key)
-            .level(Consistency::Strong)
-            .into_future()
-    });
-    let mut total = 0;
-    for read in join_all(reads).await {
-        if let Some(balance) = read.unwrap().bytes() {
-            total += str::from_utf8(balance).unwrap().parse::<i64>().unwrap();
-        }
-    }
-    total
+    let balances = join_all(keys.map(|key| balance(client, keyspace, key))).await;
+    balances.into_iter().sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
