@@ -187,18 +187,23 @@ impl Node {
         serde_json::from_slice(&document).context("cannot parse the OpenAPI document")
     }
 
-    /// Makes a call such as `Kv.Put`, which must succeed, and returns its first reply.
+    /// Encodes the request of a call such as `Kv.Put`.
+    pub(super) fn grpc_request(&self, user: User, name: &str, request: Value) -> Result<Request> {
+        let (calls, name) = (definitions::grpc(&self.pool), format!("grpc:{name}"));
+        let call = calls.iter().find(|it| it.name == name);
+        let call = call.with_context(|| format!("unknown call {name}"))?;
+        let body = frame(&definitions::protobuf(&self.pool, &call.message, request)?);
+        Ok(self.post(Api::Grpc, &call.path, user, body.into()))
+    }
+
+    /// Makes a call, which must succeed, and returns its first reply.
     pub(super) async fn grpc<R: Message + Default>(
         &self,
         user: User,
         name: &str,
         request: Value,
     ) -> Result<R> {
-        let (calls, name) = (definitions::grpc(&self.pool), format!("grpc:{name}"));
-        let call = calls.iter().find(|it| it.name == name);
-        let call = call.with_context(|| format!("unknown call {name}"))?;
-        let body = frame(&definitions::protobuf(&self.pool, &call.message, request)?);
-        let request = self.post(Api::Grpc, &call.path, user, body.into());
+        let request = self.grpc_request(user, name, request)?;
         let reply = Connection::default().succeed(&request).await?;
         Ok(R::decode(reply)?)
     }

@@ -1,16 +1,17 @@
 //! Checks that one instance of an application cannot take the memory of another instance, which has the same user.
 
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::{join_all, select_all, try_join_all};
 use hansa_client::{Certs, Client, Consistency};
-use hansa_proto::v1::PutReply;
 use serde_json::json;
 use tokio::sync::oneshot;
 
+use super::connection::{Connection, Outcome, Request};
 use super::examples::{Node, User, text};
 use super::wave::{self, Gauge};
 use super::{connect_small, process_id};
@@ -134,14 +135,39 @@ async fn frozen(stage: &Stage, token: &str, other: &Client) -> Result<()> {
     instance.await?.and(served)
 }
 
+/// Repeats a put for as long as other puts succeed, which `written` counts. The node promises neither a rate nor an order among the
+/// requests that it has rejected.
+async fn put_in_crowd(put: &Request, written: &AtomicUsize) -> Result<()> {
+    let mut connection = Connection::default();
+    loop {
+        let before = written.load(Ordering::Relaxed);
+        match connection.persist(put).await {
+            Outcome::Success(_) => {
+                written.fetch_add(1, Ordering::Relaxed);
+                return Ok(());
+            }
+            Outcome::Retryable(_) | Outcome::Broken(_)
+                if written.load(Ordering::Relaxed) > before => {}
+            other => bail!(
+                "a put failed after {} others had succeeded: {}",
+                written.load(Ordering::Relaxed),
+                other.describe()
+            ),
+        }
+    }
+}
+
 /// Many large strong puts arrive at once as unary calls. They exceed the budget, so they may need retries.
 async fn unary(node: &Node, other: &Client) -> Result<()> {
     let puts = (0..150).map(|key| {
         let options = json!({"level": "LEVEL_STRONG", "deadline_ms": HOLDING_DEADLINE.as_millis() as u32});
         let put = json!({"keyspace": KEYSPACE, "key": format!("unary-{key}"), "value": text(LARGE_BYTES), "options": options});
-        node.grpc::<PutReply>(User::Heavy, "Kv.Put", put)
+        node.grpc_request(User::Heavy, "Kv.Put", put)
     });
-    let puts = try_join_all(puts);
+    // Encoding blocks this task, so it must end before the deadlines of the other instance start.
+    let requests = puts.collect::<Result<Vec<Request>>>()?;
+    let written = AtomicUsize::new(0);
+    let puts = try_join_all(requests.iter().map(|it| put_in_crowd(it, &written)));
     let keep_serving = async {
         loop {
             if let Err(error) = expect_service(other).await {
@@ -150,7 +176,7 @@ async fn unary(node: &Node, other: &Client) -> Result<()> {
         }
     };
     tokio::select! {
-        written = puts => written.map(drop),
+        ended = puts => ended.map(drop),
         error = keep_serving => Err(error),
     }
 }
