@@ -49,7 +49,7 @@ pub(super) struct ArchiveOptions {
     /// Wait up to this long for the backup to reach a recent time
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "90s")]
     wait: Duration,
-    /// Sort the changes in this directory, which needs room for all changes since the full backup [default: $TMPDIR, or /var/tmp]
+    /// Sort the changes in this directory, which needs up to twice the size of the changes since the full backup [default: $TMPDIR, or /var/tmp]
     #[arg(long, value_name = "DIR")]
     temp_dir: Option<PathBuf>,
     /// Continue even if the backup may have only part of a transaction

@@ -52,7 +52,8 @@ struct TopologyFile {
     /// change the topology by editing the file and restarting all nodes, increment it yourself.
     epoch: u64,
     /// Whether `hansa topology apply` keeps the keyspaces that this file does not list, such as those from `hansa keyspace
-    /// create`. Otherwise it drops them, unless DynamoDB tables use them. Versions before 0.5.0 reject a file with this key.
+    /// create`. Otherwise it drops them, unless DynamoDB tables use them or an SDK has created them. Versions before 0.5.0 reject a file
+    /// with this key.
     ///
     /// Default: `false`
     keep_unlisted_keyspaces: Option<bool>,
