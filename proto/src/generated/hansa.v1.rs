@@ -4551,6 +4551,14 @@ pub struct StatusReply {
     /// is deleted.
     #[prost(string, repeated, tag = "63")]
     pub omission_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the node waits to join a cluster because of its `join` setting. `awaiting` then says what to do. Always
+    /// false from nodes of version 0.4.0 and older.
+    #[prost(bool, tag = "64")]
+    pub waits_to_join: bool,
+    /// The stored format in which the node writes new records. 0 from nodes of version 0.4.0 and older, which write at
+    /// most format 5.
+    #[prost(uint32, tag = "65")]
+    pub stored_format: u32,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
