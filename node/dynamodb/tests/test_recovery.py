@@ -2,7 +2,7 @@
 
 import pytest
 from nodes import Cluster, eventually
-from support import STREAM, StreamReader, create_table, item, outcome, read, values
+from support import STREAM, StreamReader, create_table, item, outcome, read, rejected, values
 
 KEY = item(p="a", r=0)
 
@@ -32,10 +32,18 @@ def streamed_numbers(cluster, region, table, last):
 def test_restored_table_has_its_items_and_an_empty_stream(source, tmp_path):
     table = create_table(source.client(), StreamSpecification=STREAM)
     write(source, "eu", table, 1)
+    reader = StreamReader(source.client(), source.client(service="dynamodbstreams"), table)
+    reader.read_until(lambda: reader.records)
+    shard, sequence = reader.records[0]["shard"], reader.records[0]["dynamodb"]["SequenceNumber"]
     source.run("backup", "create", tmp_path / "backup")
     with Cluster(tmp_path, regions=("eu",)) as target:
         target.run("backup", "restore", "backup")
         assert read(target.client(), table, KEY) == KEY | item(n=1)
+        restored = StreamReader(target.client(), target.client(service="dynamodbstreams"), table)
+        resumed = restored.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=sequence)
+        for iterator in (reader.iterators[shard], resumed):
+            with rejected("TrimmedDataAccessException"):
+                restored.streams.get_records(ShardIterator=iterator)
         write(target, "eu", table, 2)
         assert streamed_numbers(target, "eu", table, 2) == [2]
 

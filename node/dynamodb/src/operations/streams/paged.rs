@@ -322,7 +322,12 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the pages before the tail. Returns whether it has read all of them.
-    async fn read_until(&mut self, tail: Option<Tail>) -> Result<bool> {
+    async fn read_until(&mut self, mut tail: Option<Tail>) -> Result<bool> {
+        // A reader has a place only if the shard had a tail. A restored table has none until its first write.
+        if tail.is_none() && self.position.next.is_some() && self.rows.can_confirm {
+            tail = self.rows.tail(true).await?;
+            ensure!(tail.is_some(), Error::trimmed());
+        }
         let Some(tail) = tail else {
             self.position.is_at_horizon = false;
             return Ok(true);
