@@ -90,8 +90,8 @@ impl Rules {
         Ok(self)
     }
 
-    /// Fills in the missing secrets from the `current` rules. A key that they lack, such as a key from a backup, gets a random secret
-    /// and is thus unusable. Returns `None` if a key is invalid or repeated.
+    /// Fills in the missing secrets from the `current` rules. A key that they lack, such as that of a renamed user, gets a random
+    /// secret and is thus unusable. Returns `None` if a key is invalid or repeated.
     pub(crate) fn with_secrets_of(mut self, current: &Rules) -> Option<Rules> {
         let mut ids = std::collections::BTreeSet::new();
         for (name, user) in &mut self.users {

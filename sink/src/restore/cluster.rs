@@ -5,6 +5,8 @@
 //!
 //! The records in the keyspaces are the only progress. The first record fixes the time for all keyspaces, and shows that the settings and
 //! the levels are in place. A repeated command therefore does not revert what an operator has changed since.
+//!
+//! For the same reason, only the command that records the start of the restore adds the saved tokens to rules that the cluster already has.
 
 mod rules;
 mod selection;
@@ -268,7 +270,18 @@ async fn prepare(options: &ClusterOptions) -> anyhow::Result<(Archive, Nodes, Pl
         .provide(&archive, &plan.jobs, connection, &nodes);
     provided.await?;
     Job::share_shift(&mut plan.jobs, plan.time_ms, &archive, &nodes).await?;
+    // Another command may have started while this one checked the files.
+    let keyspaces = find_nodes(connection).await?.topology.keyspaces;
+    let is_first = keyspaces.iter().all(|it| it.restore.is_none())
+        && plan.jobs.iter().all(|it| !it.is_resumed);
     Job::record_starts(&mut plan.jobs, &nodes).await?;
+    if let Some(rules) = &plan.rules
+        && is_first
+        && plan.jobs.iter().any(Job::has_recorded_start)
+    {
+        let added = rules.add_tokens(&nodes).await;
+        added.context("cannot add the saved tokens to the access rules")?;
+    }
     Ok((archive, nodes, plan))
 }
 
@@ -299,6 +312,10 @@ async fn restore(options: &ClusterOptions) -> anyhow::Result<()> {
              again",
         )?;
         println!("restored the access rules");
+    } else if options.without_access {
+        note!(
+            "warning: this command restored no access rules, so clients need new tokens and access keys"
+        );
     }
     println!(
         "{actor}restored cluster `{}` as of {} into cluster `{}`",

@@ -190,6 +190,11 @@ impl Job {
         Ok(())
     }
 
+    /// Whether this command has recorded the start of the job.
+    pub(super) fn has_recorded_start(&self) -> bool {
+        self.restore.is_some()
+    }
+
     /// Records the start of all unfinished jobs, and of those that an earlier command could not record. Sessions, sinks and sites continue
     /// as soon as no record is unfinished, so this must precede the end of the first job.
     pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<()> {

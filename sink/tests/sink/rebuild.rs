@@ -104,6 +104,19 @@ impl Site {
         keyspaces.find(|it| it["keyspace"] == name).unwrap().clone()
     }
 
+    /// Creates a `token` or a `key` for the user `checkout`, and returns its ID.
+    async fn issue(&self, kind: &str) -> String {
+        let line = format!("access {kind} checkout -o jsonl");
+        let issued: Json = serde_json::from_str(&self.hansa(&line).await).unwrap();
+        issued["id"].as_str().unwrap().to_owned()
+    }
+
+    /// Whether the cluster has each of these tokens and access keys.
+    async fn has<const N: usize>(&self, ids: [&String; N]) -> [bool; N] {
+        let shown = self.hansa("access show").await;
+        ids.map(|it| shown.contains(it.as_str()))
+    }
+
     async fn get(&self, keyspace: &str) -> String {
         let line = format!("kv get {keyspace} ada --level strong");
         self.hansa(&line).await.trim().to_owned()
@@ -143,6 +156,7 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
     let early = mark().await;
 
     site.hansa("access apply access.toml --yes").await;
+    let (old_token, old_key) = (site.issue("token").await, site.issue("key").await);
     site.hansa("tune apply data session --yes").await;
     let index = "index create data by-town --match value:string";
     site.hansa(index).await;
@@ -202,8 +216,9 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
     let (kept, _) = saved.rsplit_once("[[keyspaces]]").unwrap();
     assert!(kept.contains("old-restored") && !kept.contains("scratch"));
     site.write("topology.toml", kept);
-    let _node = site.start_empty().await;
+    let node = site.start_empty().await;
     site.expect(restore, 0, "role `shop` loses its grants");
+    assert_eq!(site.has([&old_token, &old_key]).await, [true, false]);
     assert_eq!(site.get("data").await, "Lyon");
     let data = site.keyspace("data").await;
     assert_eq!(data["ttl_ms"], 864_000_000);
@@ -220,6 +235,28 @@ async fn cluster_is_rebuilt_after_a_damaged_full_backup_and_the_loss_of_its_disk
     site.expect(&other_time, 1, "deploy a new, empty cluster");
     assert_eq!(site.get("data").await, "Oslo");
     assert_eq!(site.keyspace("data").await["default_level"], "strong");
-    site.hansa("access token checkout").await;
+    site.expect(restore, 0, "user `checkout` needs a new access key");
+    drop(node);
+
+    // Deployment tools run first in the next cluster, and need rules and credentials.
+    let _node = site.start_empty().await;
+    let rules = RULES.replace(", { may = ['read'], keyspace = 'scratch' }", "");
+    let fewer_roles = rules.replace("['shop']", "[]");
+    site.write("access.toml", &fewer_roles);
+    site.hansa("access apply access.toml --yes").await;
     site.expect(restore, 1, "already has other access rules");
+    site.write("access.toml", &rules);
+    site.hansa("access apply access.toml --yes").await;
+    let (new_token, new_key) = (site.issue("token").await, site.issue("key").await);
+    let ids = [&old_token, &old_key, &new_token, &new_key];
+    site.expect(restore, 0, "restored the access rules");
+    assert_eq!(site.has(ids).await, [true, false, true, true]);
+
+    // A repeated command does not revive a revoked token.
+    let revoke = format!("access token checkout --revoke {old_token}");
+    site.hansa(&revoke).await;
+    site.expect(restore, 0, "user `checkout` lacks saved tokens");
+    assert_eq!(site.has(ids).await, [false, false, true, true]);
+    let without_access = format!("{restore} --without-access");
+    site.expect(&without_access, 0, "clients need new tokens");
 }

@@ -2,6 +2,9 @@
 //!
 //! Rules can name keyspaces and regions that no longer exist, and a node accepts no new reference of that kind. Such references are removed
 //! in a way that never allows more.
+//!
+//! A cluster that already has the same users and roles keeps its credentials, and gains the saved tokens. Access keys are never restored,
+//! because the archive lacks their secrets.
 
 use anyhow::{Context as _, anyhow, ensure};
 use hansa_client::admin::{AccessReply, TopologyReply};
@@ -11,6 +14,9 @@ use crate::archive::Archive;
 use crate::archive::settings::Kind;
 use crate::nodes::Nodes;
 use crate::restore::calls::Caller;
+
+/// The number of tokens that a user may have, as in `node/src/limits.rs`.
+const TOKENS_MAX: usize = 8;
 
 /// The rules as JSON, with the version 0 that the first rules of a cluster replace.
 pub(super) struct Rules(Value);
@@ -37,6 +43,31 @@ impl Names<'_> {
             }
         }
         is_left
+    }
+}
+
+/// A user's `tokens` or `keys`.
+fn credentials<'a>(user: &'a Value, field: &str) -> &'a [Value] {
+    match &user[field] {
+        Value::Array(list) => list.as_slice(),
+        _ => &[],
+    }
+}
+
+fn users_mut(rules: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
+    let users = rules.get_mut("users").and_then(Value::as_object_mut);
+    users.into_iter().flatten()
+}
+
+/// Replaces the rules. Returns `false` if they have changed, which an earlier attempt whose reply was lost may have done.
+async fn replace(caller: &Caller, rules: &Value) -> anyhow::Result<bool> {
+    let set = caller.call(rules.to_string(), |node, rules| async move {
+        node.set_access(rules).await
+    });
+    match set.await {
+        Ok(_) => Ok(true),
+        Err(error) if error.reason() == "CONDITION_FAILED" => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -113,40 +144,104 @@ impl Rules {
         for change in rules.fit(&names) {
             note!("warning: {change}");
         }
-        rules.are_in_effect(&Caller::any(nodes)?).await?;
+        rules.read_current(&Caller::any(nodes)?).await?;
         Ok(Some(rules))
     }
 
-    /// Returns `false` if the cluster has no rules, and fails if it has other rules.
-    async fn are_in_effect(&self, caller: &Caller) -> anyhow::Result<bool> {
+    /// The rules without these fields of the users.
+    fn without(&self, fields: &[&str]) -> Value {
+        let mut rules = self.0.clone();
+        for user in users_mut(&mut rules).filter_map(|(_, it)| it.as_object_mut()) {
+            user.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+        rules
+    }
+
+    /// Returns the cluster's rules, if it has any. Fails if they differ in more than tokens and access keys.
+    async fn read_current(&self, caller: &Caller) -> anyhow::Result<Option<Value>> {
         let read = caller.call((), |node, ()| async move { node.access(true).await });
         let current: AccessReply = read
             .await
             .context("cannot read the cluster's access rules")?;
+        if current.version == 0 {
+            return Ok(None);
+        }
+        let ignored = ["tokens", "keys"];
         ensure!(
-            current.version == 0 || Rules::parse(&current.rules)?.0 == self.0,
-            "the cluster already has other access rules; add --without-access to keep them"
+            Rules::parse(&current.rules)?.without(&ignored) == self.without(&ignored),
+            "the cluster already has other access rules; apply the access.toml of the restored time, or add --without-access to keep \
+             the rules and lose the saved tokens"
         );
-        Ok(current.version > 0)
+        Ok(Some(serde_json::from_str(&current.rules)?))
     }
 
+    /// Adds the saved tokens to the `current` rules. If a user has no room for all of them, the newest are added.
+    fn with_tokens(&self, mut current: Value) -> Value {
+        for (name, user) in users_mut(&mut current) {
+            let mut tokens = credentials(user, "tokens").to_vec();
+            let saved = credentials(&self.0["users"][name], "tokens");
+            for token in saved.iter().rev() {
+                if tokens.len() < TOKENS_MAX && !tokens.contains(token) {
+                    tokens.insert(0, token.clone());
+                    user["tokens"] = Value::Array(tokens.clone());
+                }
+            }
+        }
+        current
+    }
+
+    /// Adds the saved tokens if the cluster already has rules. Call this at most once for a cluster: afterwards, a missing token may
+    /// have been revoked. For the same reason, a conflict is not retried, and `apply` reports the tokens that are missing.
+    pub(super) async fn add_tokens(&self, nodes: &Nodes) -> anyhow::Result<()> {
+        let caller = Caller::any(nodes)?;
+        if let Some(current) = self.read_current(&caller).await? {
+            let next = self.with_tokens(current.clone());
+            if next != current {
+                replace(&caller, &next).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes the saved credentials that the `current` rules neither have nor replace.
+    fn missing_credentials(&self, current: &Value) -> Vec<String> {
+        let mut missing = Vec::new();
+        for (name, saved) in self.0["users"].as_object().into_iter().flatten() {
+            let user = &current["users"][name];
+            let (wanted, tokens) = (credentials(saved, "tokens"), credentials(user, "tokens"));
+            if wanted.iter().any(|it| !tokens.contains(it)) {
+                missing.push(format!(
+                    "user `{name}` lacks saved tokens, because they may have been revoked in this cluster or exceed the limit of \
+                     {TOKENS_MAX}; replace them with `hansa access token {name}`"
+                ));
+            }
+            if !credentials(saved, "keys").is_empty() && credentials(user, "keys").is_empty() {
+                missing.push(format!(
+                    "user `{name}` needs a new access key, because no backup has the secrets; run `hansa access key {name}`"
+                ));
+            }
+        }
+        missing
+    }
+
+    /// Gives the rules to a cluster that has none, and warns about the credentials that users must replace.
     pub(super) async fn apply(&self, nodes: &Nodes) -> anyhow::Result<()> {
         let caller = Caller::any(nodes)?;
-        if self.are_in_effect(&caller).await? {
-            return Ok(());
+        let first = self.without(&["keys"]);
+        let current = match self.read_current(&caller).await? {
+            Some(current) => current,
+            None => match replace(&caller, &first).await? {
+                true => first,
+                false => {
+                    let current = self.read_current(&caller).await?;
+                    current.context("the access rules were changed concurrently")?
+                }
+            },
+        };
+        for missing in self.missing_credentials(&current) {
+            note!("warning: {missing}");
         }
-        let set = caller.call(self.0.to_string(), |node, rules| async move {
-            node.set_access(rules).await
-        });
-        match set.await {
-            Ok(_) => Ok(()),
-            // An earlier attempt whose reply was lost may have applied the rules.
-            Err(error) if error.reason() == "CONDITION_FAILED" => {
-                ensure!(self.are_in_effect(&caller).await?, "{error}");
-                Ok(())
-            }
-            Err(error) => Err(error.into()),
-        }
+        Ok(())
     }
 }
 
@@ -187,5 +282,23 @@ mod tests {
             "users": {"here": {"region": "eu"}, "any": {}}
         });
         assert_eq!(rules.0, expected);
+    }
+
+    #[test]
+    fn saved_tokens_never_displace_those_of_the_cluster() {
+        let saved = Rules(json!({"users": {
+            "app": {"tokens": ["older", "newer"]},
+            "infra": {"tokens": ["same"], "keys": ["dead"]}
+        }}));
+        let current = json!({"version": 3, "users": {
+            "app": {"tokens": [1, 2, 3, 4, 5, 6, 7]},
+            "infra": {"tokens": ["same"], "keys": ["live"]}
+        }});
+        let mut expected = current.clone();
+        expected["users"]["app"]["tokens"] = json!(["newer", 1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(saved.with_tokens(current), expected);
+        let missing = saved.missing_credentials(&expected);
+        assert_eq!(missing.len(), 1, "{missing:?}");
+        assert!(missing[0].starts_with("user `app` lacks saved tokens"));
     }
 }
