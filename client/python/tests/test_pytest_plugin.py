@@ -148,5 +148,12 @@ def test_shop_passes_its_tests(start):
 
 def test_manual_example_passes(start, tmp_path):
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/build/testing.md").read_text(), re.DOTALL)
-    (example := tmp_path / "test_manual.py").write_text("\n".join(blocks))
+    uses_fixture = """
+import os
+
+def test_aws_clients_use_the_node(dynamodb, hansa_node):
+    for service in ("DYNAMODB", "DYNAMODB_STREAMS"):
+        assert os.environ[f"AWS_ENDPOINT_URL_{service}"] == hansa_node.dynamodb
+"""
+    (example := tmp_path / "test_manual.py").write_text("\n".join([*blocks, uses_fixture]))
     finish(start(example))
