@@ -1,8 +1,7 @@
 //! The `mirror` and `compare` commands, which use the DynamoDB API at both ends. `docs/operate/move-dynamodb-table.md` has the procedure.
 //!
 //! The *source* table is the truth, and the *target* table follows it. A mirror notes its position in the source's stream, makes one *pass*
-//! over both tables, and then follows the stream from that position. At a *gap* in the stream, the mirror exits: a source that was restored
-//! looks like a trimmed stream, and the target then has the only copy of the newer items.
+//! over both tables, and then follows the stream from that position. If the stream has a *gap*, the mirror starts again with a new pass.
 //!
 //! A stream record only says that its key may differ. The mirror reads that key consistently at both ends, and writes the difference. This
 //! costs a read of the source for each change, but every stream view works, and a repeated or old record cannot set an item back.
@@ -11,11 +10,8 @@
 //!
 //! - A pass and the stream are never processed concurrently, and a round of the stream has each key once. So two writes of a key never race.
 //! - The state file lists only progress whose writes the target has acknowledged, so the process can be killed at any moment.
-//! - The mirror replaces or deletes an item only for a record, with `--overwrite`, or after it has found that the target lost writes.
-//! - The source can be restored during an outage or while no mirror runs, so the first write after either checks the stream for a gap.
-//! - Either table can change without records while no mirror runs, so each start compares a sample. A key that differs then is a *suspect*
-//!   until the stream has a record of it. A suspect that still differs when the stream has caught up is a gap, unless the source still has
-//!   the items that the mirror wrote. Then the target has lost them, and a pass repairs it.
+//! - The target can lose writes while no mirror runs, so each start compares a sample. A key that differs then is a *suspect* until the
+//!   stream has a record of it. A suspect that still differs when the stream has caught up is a gap.
 //!
 //! # Reading order
 //!
@@ -52,8 +48,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures::future::try_join_all;
-use futures::{StreamExt as _, TryStreamExt as _};
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::clock::{format_time, now_ms};
@@ -61,7 +55,7 @@ use crate::health::{self, Dependency, Health};
 use address::Address;
 use api::{Api, NOT_FOUND, is_kind};
 use item::Key;
-use pair::{BATCHES_AT_ONCE, Difference, Pair, Side};
+use pair::{Pair, Side};
 use state::{Pass, State, StateFile};
 use stream::{Follower, Gap, Position, Status};
 use table::{Attributes, GET_KEYS_MAX, Segment, Table};
@@ -109,7 +103,7 @@ impl Tables {
 
 #[derive(clap::Args)]
 #[command(
-    after_help = "The options --create, --overwrite and --since apply only until the state file has a position in the source's stream, so the same command resumes after a kill."
+    after_help = "The options --create, --overwrite and --since apply only until the state file exists, so the same command resumes after a kill."
 )]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -192,20 +186,17 @@ async fn mirror(options: &Options, source: Api, target: Api) -> anyhow::Result<(
              all regions have caught up, with `hansa check` or AWS's metric ReplicationLatency",
         );
     }
-    if let Some(state) = &saved {
-        state.check_tables(&pair.source.identity(), &pair.target.identity())?;
-    }
-    let state = match saved.filter(|it| it.position.is_some()) {
+    let state = match saved {
         Some(state) => state,
         None => first_state(options, &pair).await?,
     };
+    state.check_tables(&pair.source.identity(), &pair.target.identity())?;
     file.write(&state)?;
     let mirror = Mirror {
         options,
         pair,
         file,
         state: RefCell::new(state),
-        checked_outages: Mutex::new(None),
     };
     let mut reported_at = Instant::now();
     let tick = || {
@@ -249,14 +240,11 @@ async fn first_state(options: &Options, pair: &Pair) -> anyhow::Result<State> {
     }
     pair.check_direction().await?;
     let position = match options.since {
-        None | Some(Since::Now) => Position::now(&pair.source).await?,
-        Some(Since::UnixMs(ms)) => Position::since(&pair.source, ms).await?,
+        None => None,
+        Some(Since::Now) => Some(Position::now(&pair.source).await?),
+        Some(Since::UnixMs(ms)) => Some(Position::since(&pair.source, ms).await?),
     };
-    let mut state = State::new(&pair.source, &pair.target, Some(position));
-    if options.since.is_none() {
-        state.pass = Some(Pass::new(options.tables.segments, has_items));
-    }
-    Ok(state)
+    Ok(State::new(&pair.source, &pair.target, position))
 }
 
 struct Mirror<'a> {
@@ -264,8 +252,6 @@ struct Mirror<'a> {
     pair: Pair,
     file: StateFile,
     state: RefCell<State>,
-    /// The source's number of outages when `write` last checked the stream.
-    checked_outages: Mutex<Option<u64>>,
 }
 
 impl Mirror<'_> {
@@ -295,95 +281,71 @@ impl Mirror<'_> {
         let health = self.pair.health();
         self.find_suspects().await?;
         loop {
-            let position = self.state.borrow().position.clone();
-            let position = position.context("the mirror has no position in the stream")?;
+            let position = self.position().await?;
             health.update_mirror(|it| it.position_ms = position.read_ms);
-            self.copy(&position).await?;
-            self.follow(position).await?;
-            if self.state.borrow().pass.is_none() {
-                return self.finish().await;
-            }
+            self.copy().await?;
+            let gap = match self.follow(position).await {
+                Ok(()) => return self.finish().await,
+                Err(error) => error.downcast::<Gap>()?,
+            };
+            health.log(&format!(
+                "{gap}, so changes may be missing: repairing the target with a scan of both tables"
+            ));
+            health.update_mirror(|it| (it.gaps, it.is_caught_up) = (it.gaps + 1, false));
+            self.state.borrow_mut().position = None;
         }
     }
 
     /// Compares the keys that were written last, and the first keys of the source, before this process writes any.
     async fn find_suspects(&self) -> anyhow::Result<()> {
+        if self.state.borrow().position.is_none() {
+            return Ok(());
+        }
         let (source, mut segment) = (&self.pair.source, Segment::default());
         let items = source.scan(0, 1, &mut segment, Attributes::Key).await?;
-        let mut keys = self.state.borrow().recent_keys();
+        let mut keys = self.state.borrow().recent.clone();
         for item in items.iter().take(GET_KEYS_MAX) {
             let key = source.key(item)?;
             if keys.iter().all(|it| it.id != key.id) {
                 keys.push(key);
             }
         }
-        for difference in self.pair.unequal(&keys).await? {
-            self.state.borrow_mut().note_suspect(difference);
+        for key in self.pair.unequal(&keys).await? {
+            self.state.borrow_mut().suspects.insert(key.id.clone(), key);
         }
         Ok(())
     }
 
-    /// If a suspect still differs, schedules a pass and returns `true`, or fails with a gap. The stream must have caught up.
-    async fn check_suspects(&self) -> anyhow::Result<bool> {
-        let keys = self.state.borrow().suspect_keys();
-        let unequal = self.pair.unequal(&keys).await?;
-        if let Some(first) = unequal.first() {
+    /// Fails with a gap if a suspect still differs. The stream must have caught up.
+    async fn check_suspects(&self) -> anyhow::Result<()> {
+        let keys: Vec<Key> = self.state.borrow().suspects.values().cloned().collect();
+        let lost = self.pair.unequal(&keys).await?;
+        self.state.borrow_mut().suspects.clear();
+        if let Some(key) = lost.first() {
             let reason = format!(
                 "the item {} differs without a record in the stream",
-                first.key.text
+                key.text
             );
-            if !self.state.borrow().has_only_target_changed(&unequal) {
-                return Err(Gap(reason).into());
-            }
-            let health = self.pair.health();
-            health.log(&format!(
-                "{reason}, because the target has lost writes: repairing it with a scan of both tables"
-            ));
-            health.update_mirror(|it| (it.gaps, it.is_caught_up) = (it.gaps + 1, false));
-            let position = Position::now(&self.pair.source).await?;
-            let mut state = self.state.borrow_mut();
-            state.position = Some(position);
-            state.pass = Some(Pass::new(self.options.tables.segments, true));
+            return Err(Gap(reason).into());
         }
-        self.state.borrow_mut().suspects.clear();
-        Ok(!unequal.is_empty())
-    }
-
-    /// Writes differences to the target, unless they were read from a source whose stream no longer has this position.
-    async fn write(&self, differences: &[Difference], position: &Position) -> anyhow::Result<()> {
-        if differences.is_empty() {
-            return Ok(());
-        }
-        let mut checked = self.checked_outages.lock().await;
-        let outages = Some(self.pair.source.api.outages());
-        if *checked != outages {
-            position.check(&self.pair.source).await?;
-            *checked = outages;
-        }
-        drop(checked);
-        self.pair.apply(differences).await?;
-        self.state.borrow_mut().note_written(differences);
         Ok(())
     }
 
-    /// Makes the keys of a round equal in both tables. The position is the one after the round.
-    async fn reconcile(&self, keys: &[Key], position: &Position) -> anyhow::Result<()> {
-        futures::stream::iter(keys.chunks(GET_KEYS_MAX))
-            .map(|batch| self.reconcile_batch(batch, position))
-            .buffer_unordered(BATCHES_AT_ONCE)
-            .try_collect::<Vec<()>>()
-            .await?;
-        Ok(())
-    }
-
-    async fn reconcile_batch(&self, keys: &[Key], position: &Position) -> anyhow::Result<()> {
-        let differences = self.pair.differences(keys).await?;
-        self.state.borrow_mut().forget(keys.iter());
-        self.write(&differences, position).await
+    /// Returns the saved position. If there is none, starts at the end of the stream, and schedules a pass for all earlier writes.
+    async fn position(&self) -> anyhow::Result<Position> {
+        let saved = self.state.borrow().position.clone();
+        if let Some(position) = saved {
+            return Ok(position);
+        }
+        let position = Position::now(&self.pair.source).await?;
+        self.state.borrow_mut().position = Some(position.clone());
+        self.state.borrow_mut().pass = Some(Pass::new(self.options.tables.segments));
+        self.save()?;
+        Ok(position)
     }
 
     /// Completes the pass, if one is scheduled.
-    async fn copy(&self, position: &Position) -> anyhow::Result<()> {
+    async fn copy(&self) -> anyhow::Result<()> {
         let Some(count) = self.state.borrow().pass.as_ref().map(Pass::segments) else {
             return Ok(());
         };
@@ -391,28 +353,20 @@ impl Mirror<'_> {
         health.log("copying the table");
         health.update_mirror(|it| it.is_copying = true);
         for side in Side::SCAN_ORDER {
-            try_join_all((0..count).map(|number| self.copy_segment(side, number, count, position)))
-                .await?;
+            try_join_all((0..count).map(|number| self.copy_segment(side, number, count))).await?;
         }
         health.update_mirror(|it| it.is_copying = false);
         self.state.borrow_mut().pass = None;
         self.save()
     }
 
-    async fn copy_segment(
-        &self,
-        side: Side,
-        number: usize,
-        count: usize,
-        position: &Position,
-    ) -> anyhow::Result<()> {
+    async fn copy_segment(&self, side: Side, number: usize, count: usize) -> anyhow::Result<()> {
         let mut segment = self.with_pass(|it| it.segment(side, number).clone())?;
         while !segment.is_done {
-            let mut page = self.pair.scan(side, number, count, &mut segment).await?;
-            if !self.with_pass(|it| it.overwrites)? {
-                page.differences.retain(|it| it.target.is_none());
-            }
-            self.write(&page.differences, position).await?;
+            let page = self.pair.scan(side, number, count, &mut segment).await?;
+            self.pair.apply(&page.differences).await?;
+            let keys = page.differences.iter().map(|it| it.key.clone()).collect();
+            self.state.borrow_mut().note_equal(keys);
             self.with_pass(|it| {
                 it.segment(side, number).clone_from(&segment);
                 it.scanned += if side == Side::Source {
@@ -431,7 +385,7 @@ impl Mirror<'_> {
         Ok(action(pass))
     }
 
-    /// Follows the stream. Returns only with an error, when it has scheduled a pass, or when the mirror should finish.
+    /// Follows the stream. Returns only with an error, or when the mirror should finish.
     async fn follow(&self, position: Position) -> anyhow::Result<()> {
         let (options, health) = (self.options, self.pair.health());
         health.log("following the stream");
@@ -458,8 +412,8 @@ impl Mirror<'_> {
             }
             let status = follower.status();
             let is_caught_up = status != Status::Behind;
-            if is_caught_up && self.check_suspects().await? {
-                return Ok(());
+            if is_caught_up {
+                self.check_suspects().await?;
             }
             if is_caught_up && !health.mirror().is_caught_up {
                 health.log(&format!(
@@ -477,12 +431,13 @@ impl Mirror<'_> {
                 return Ok(());
             } else if status == Status::Ended && !options.finish {
                 bail!(
-                    "the source's stream is disabled: pass --finish if writes had stopped before, or enable the stream, delete \
-                     the state file, and run the command with --overwrite"
+                    "the source's stream is disabled: pass --finish if writes had stopped before, or enable the stream and run \
+                     the command again"
                 );
             }
             let keys = follower.read().await?;
-            self.reconcile(&keys, &follower.position).await?;
+            self.pair.reconcile(&keys).await?;
+            self.state.borrow_mut().note_equal(keys);
             health.update_mirror(|it| it.position_ms = follower.position.read_ms);
             self.state.borrow_mut().position = Some(follower.position.clone());
             sleep_until(began + ROUND_MIN).await;
@@ -493,7 +448,7 @@ impl Mirror<'_> {
     async fn finish(&self) -> anyhow::Result<()> {
         let Pair { source, target, .. } = &self.pair;
         let (time, mut position) = (format_time(now_ms()), None);
-        let mut way_back = "enable the target's stream, exchange the tables in this command, omit --finish, and pass --overwrite";
+        let mut way_back = "enable the target's stream, and exchange the tables in this command, which then scans both";
         if target.describe().await?.enabled_stream().is_some() {
             position = Some(Position::now(target).await?);
             way_back = "exchange the tables in this command, and omit --finish";

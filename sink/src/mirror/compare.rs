@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::api::Api;
-use super::item::{Item, Key, digest};
+use super::item::{Item, Key, canonical};
 use super::pair::{Pair, Side};
 use super::table::{GET_KEYS_MAX, Segment, Table};
 use super::{REPORT_EVERY, Tables, while_ticking};
@@ -171,7 +172,8 @@ impl<W: Write> Comparison<'_, W> {
     }
 
     fn digest(&self, item: Option<&Item>) -> Option<u64> {
-        item.filter(|it| self.pair.is_live(it)).map(digest)
+        let item = item.filter(|it| self.pair.is_live(it))?;
+        Some(xxh3_64(canonical(item).as_bytes()))
     }
 
     /// Returns the keys that differ at every look during the recheck.

@@ -3,7 +3,6 @@
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value as Json};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The attributes of an item, in DynamoDB's JSON.
 pub(super) type Item = Map<String, Json>;
@@ -55,12 +54,8 @@ pub(super) fn has_expired(item: &Item, attribute: &str, now_ms: u64) -> bool {
     seconds.is_some_and(|it| (0.0..EXPIRY_SECONDS_MAX).contains(&(now_ms as f64 / 1000.0 - it)))
 }
 
-pub(super) fn digest(item: &Item) -> u64 {
-    xxh3_64(canonical(item).as_bytes())
-}
-
 /// Returns a string that is the same for exactly the items that DynamoDB considers equal.
-fn canonical(item: &Item) -> String {
+pub(super) fn canonical(item: &Item) -> String {
     let mut item = item.clone();
     item.values_mut().for_each(normalize);
     let mut json = Json::Object(item);

@@ -11,7 +11,7 @@ use crate::clock::now_ms;
 use crate::health::Health;
 
 /// The concurrent batches of one page or round. This bounds the items in memory, and hides the round trips to a distant table.
-pub(super) const BATCHES_AT_ONCE: usize = 8;
+const BATCHES_AT_ONCE: usize = 8;
 
 /// The table that is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -174,14 +174,14 @@ impl Pair {
         Ok(differences)
     }
 
-    /// Returns the differences of a few distinct keys, unless their items have expired.
-    pub(super) async fn unequal(&self, keys: &[Key]) -> anyhow::Result<Vec<Difference>> {
+    /// Returns those of a few distinct keys that differ, unless their items have expired.
+    pub(super) async fn unequal(&self, keys: &[Key]) -> anyhow::Result<Vec<Key>> {
         let batches = keys.chunks(GET_KEYS_MAX).map(|it| self.differences(it));
         let mut unequal = Vec::new();
         for found in try_join_all(batches).await?.into_iter().flatten() {
-            let items = [found.source.as_ref(), found.target.as_ref()];
-            if items.into_iter().flatten().any(|it| self.is_live(it)) {
-                unequal.push(found);
+            let items = [found.source, found.target];
+            if items.iter().flatten().any(|it| self.is_live(it)) {
+                unequal.push(found.key);
             }
         }
         Ok(unequal)

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use serde::{Deserialize, Serialize};
 
-use super::item::{Key, digest};
-use super::pair::{Difference, Side};
+use super::item::Key;
+use super::pair::Side;
 use super::stream::Position;
 use super::table::{GET_KEYS_MAX, Segment, Table};
 
@@ -25,28 +25,16 @@ pub(super) struct State {
     /// The identities of the tables.
     source: String,
     target: String,
-    /// `None` if the file only has a direction, because the source had no stream at `--finish`.
+    /// `None` if the mirror must start with a new pass.
     pub(super) position: Option<Position>,
     /// The pass that must complete before the stream is read.
     pub(super) pass: Option<Pass>,
-    /// The last writes, newest first. A table that was set back has lost them.
-    recent: Vec<Written>,
+    /// The keys that were made equal last, newest first. A target that was set back has lost these writes.
+    #[serde(default)]
+    pub(super) recent: Vec<Key>,
     /// The keys that differed at a start, and have had no record since, by their IDs.
-    pub(super) suspects: HashMap<String, Suspect>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Written {
-    key: Key,
-    /// `None` for a deletion.
-    digest: Option<u64>,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Suspect {
-    key: Key,
-    /// Whether the source's item differed from the mirror's last write. `None` if that write is not known.
-    has_source_changed: Option<bool>,
+    #[serde(default)]
+    pub(super) suspects: HashMap<String, Key>,
 }
 
 impl State {
@@ -62,49 +50,15 @@ impl State {
         }
     }
 
-    pub(super) fn recent_keys(&self) -> Vec<Key> {
-        self.recent.iter().map(|it| it.key.clone()).collect()
-    }
-
-    pub(super) fn suspect_keys(&self) -> Vec<Key> {
-        self.suspects.values().map(|it| it.key.clone()).collect()
-    }
-
-    /// Drops the last writes and the suspects of keys that have changed since.
-    pub(super) fn forget<'a>(&mut self, keys: impl Iterator<Item = &'a Key>) {
-        let ids: HashSet<&String> = keys.map(|it| &it.id).collect();
-        self.recent.retain(|it| !ids.contains(&it.key.id));
-        self.suspects.retain(|id, _| !ids.contains(id));
-    }
-
-    /// Notes that the target has acknowledged the source's side of these differences.
-    pub(super) fn note_written(&mut self, differences: &[Difference]) {
-        self.forget(differences.iter().map(|it| &it.key));
-        let written = differences.iter().map(|it| Written {
-            key: it.key.clone(),
-            digest: it.source.as_ref().map(digest),
-        });
-        let older = std::mem::take(&mut self.recent);
-        self.recent = written.chain(older).take(GET_KEYS_MAX).collect();
-    }
-
-    pub(super) fn note_suspect(&mut self, difference: Difference) {
-        let Difference { key, source, .. } = difference;
-        let written = self.recent.iter().find(|it| it.key.id == key.id);
-        let has_source_changed = written.map(|it| it.digest != source.as_ref().map(digest));
-        self.suspects.entry(key.id.clone()).or_insert(Suspect {
-            key,
-            has_source_changed,
-        });
-    }
-
-    /// Whether these differences of suspects show that the target has lost writes, and none shows that the source has.
-    pub(super) fn has_only_target_changed(&self, differences: &[Difference]) -> bool {
-        let known: Vec<bool> = differences
-            .iter()
-            .filter_map(|it| self.suspects.get(&it.key.id)?.has_source_changed)
-            .collect();
-        !known.is_empty() && !known.contains(&true)
+    /// Notes that a pass or a round has made these keys equal.
+    pub(super) fn note_equal(&mut self, mut keys: Vec<Key>) {
+        for key in &keys {
+            self.suspects.remove(&key.id);
+        }
+        keys.append(&mut self.recent);
+        let mut ids = HashSet::new();
+        let distinct = keys.into_iter().filter(|it| ids.insert(it.id.clone()));
+        self.recent = distinct.take(GET_KEYS_MAX).collect();
     }
 
     pub(super) fn check_tables(&self, source: &str, target: &str) -> anyhow::Result<()> {
@@ -130,16 +84,13 @@ pub(super) struct Pass {
     segments: Vec<[Segment; 2]>,
     /// The items of the source so far.
     pub(super) scanned: u64,
-    /// Whether the pass replaces and deletes items. A copy to an empty target only adds them, and leaves later changes to the stream.
-    pub(super) overwrites: bool,
 }
 
 impl Pass {
-    pub(super) fn new(segments: u16, overwrites: bool) -> Pass {
+    pub(super) fn new(segments: u16) -> Pass {
         Pass {
             segments: vec![Default::default(); segments.into()],
             scanned: 0,
-            overwrites,
         }
     }
 

@@ -60,13 +60,7 @@ pub(super) struct Gap(pub(super) String);
 
 impl Display for Gap {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            formatter,
-            "{}, so the mirror has stopped writing. The source may have been set back, for example by a restore. If so, the target has \
-             the newer items: list them with `hansa-sink compare`, and do not mirror in this direction until the source has them. If \
-             the source is right, delete the state file, and run the command with --overwrite and without --since",
-            self.0
-        )
+        formatter.write_str(&self.0)
     }
 }
 
@@ -225,14 +219,6 @@ impl Position {
             .await?;
         sleep(LATEST_PAUSE).await;
         Ok(position)
-    }
-
-    /// Fails with a gap if the stream does not continue from this position.
-    pub(super) async fn check(&self, table: &Table) -> anyhow::Result<()> {
-        let mut follower = Follower::new(table, self.clone(), Duration::ZERO);
-        follower.list_shards().await?;
-        follower.read().await?;
-        Ok(())
     }
 }
 

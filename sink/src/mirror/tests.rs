@@ -21,8 +21,6 @@ use server::{Server, URL};
 
 const HOUR_MS: u64 = 3_600_000;
 
-const SET_BACK: &str = "may have been set back";
-
 struct World {
     source: Server,
     target: Server,
@@ -90,21 +88,6 @@ impl World {
         assert!(format!("{error:#}").contains(words), "{error:#}");
     }
 
-    /// Checks that the mirror exits at a gap, whatever its options, and leaves the target alone.
-    async fn stops_at_gap(&self) {
-        let before = self.target.items();
-        for flags in ["", "--finish", "--overwrite"] {
-            self.fails(flags, SET_BACK).await;
-            assert_eq!(self.target.items(), before);
-        }
-    }
-
-    /// Follows the advice for a source that is right.
-    async fn start_over(&self) {
-        std::fs::remove_file(self.folder.path().join("state")).unwrap();
-        self.finish("--overwrite").await;
-    }
-
     /// Returns the number of remaining differences, and the sorted output.
     async fn compare(&self, flags: &str) -> anyhow::Result<(u64, Vec<String>)> {
         let head = ["hansa-sink", "compare", URL, URL];
@@ -162,107 +145,27 @@ async fn mirror_keeps_its_rate_and_resumes_a_copy_after_a_kill() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mirror_scans_after_each_kind_of_gap_only_with_consent() {
-    for kind in 1..=3 {
-        let world = World::new(5, 0);
-        world.follow_for(5, "").await;
-        world.source.data().put("seen", 1);
+async fn mirror_repairs_the_target_after_each_kind_of_gap() {
+    let world = World::new(5, 0);
+    world.follow_for(5, "").await;
+    for gaps in 1..=3 {
+        world.source.data().put("seen", gaps);
         world.follow_for(10, "").await;
         {
             let mut data = world.source.data();
-            data.put("unseen", 1);
-            data.write("1", None);
+            data.put("unseen", gaps);
+            data.write(&gaps.to_string(), None);
             data.trim();
-            match kind {
+            match gaps {
                 1 => {}
                 2 => data.epoch += 1,
                 _ => data.stream_label += 1,
             }
         }
-        world.stops_at_gap().await;
-        world.start_over().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn mirror_keeps_the_target_if_the_source_was_set_back() {
-    for (is_emptied, is_trimmed) in [(false, false), (false, true), (true, false), (true, true)] {
-        let world = World::new(5, 0);
-        world.follow_for(10, "").await;
-        let mut backup = world.source.items();
-        world.source.data().put("0", 7);
-        world.source.data().put("after the backup", 1);
-        world.follow_for(10, "").await;
+        world.follow_for(15, "").await;
+        assert_eq!(world.health.mirror().gaps, gaps);
         assert_eq!(world.source.items(), world.target.items());
-        if is_emptied {
-            backup.clear();
-        }
-        if is_trimmed {
-            world.source.data().restore(backup);
-        } else {
-            world.source.data().items = backup;
-        }
-        // A loss in the target does not justify a repair from such a source.
-        world.target.data().items.remove("1");
-        world.stops_at_gap().await;
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn mirror_keeps_the_target_if_the_source_is_restored_within_a_round() {
-    let world = World::new(5, 0);
-    let backup = world.source.items();
-    let operator = async {
-        pause(5).await;
-        world.source.data().put("0", 7);
-        pause(10).await;
-        world.source.data().are_gets_down = true;
-        world.source.data().put("0", 8);
-        pause(10).await;
-        world.source.data().restore(backup);
-        world.source.data().are_gets_down = false;
-    };
-    join(world.fails("", SET_BACK), operator).await;
-    assert_eq!(world.target.items()["0"], json!({"N": "7"}));
-}
-
-#[tokio::test(start_paused = true)]
-async fn mirror_does_not_resume_a_copy_from_a_restored_source() {
-    for (target_items, flags) in [(0, ""), (1, "--overwrite")] {
-        let world = World::new(100, target_items);
-        let mut backup = world.source.items();
-        backup.values_mut().for_each(|it| *it = json!({"N": "-1"}));
-        world
-            .follow_for(12, &format!("--rate 5 --segments 2 {flags}"))
-            .await;
-        assert!(world.target.items().len() < 100);
-        world.source.data().restore(backup);
-        world.stops_at_gap().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn copy_to_an_empty_target_replaces_no_item() {
-    let world = World::new(100, 0);
-    world.follow_for(5, "--rate 5 --segments 2").await;
-    // The target has a newer item that the saved progress does not cover.
-    world.target.data().put("99", 100);
-    world.follow_for(30, "").await;
-    assert_eq!(world.target.items().len(), 100);
-    assert_eq!(world.target.items()["99"], json!({"N": "100"}));
-}
-
-#[tokio::test(start_paused = true)]
-async fn way_back_without_a_position_needs_consent() {
-    let mut world = World::new(5, 0);
-    world.target.data().is_disabled = true;
-    world.finish("").await;
-    world.exchange();
-    world.source.data().is_disabled = false;
-    world.source.data().items.remove("1");
-    world.fails("", "the target has items").await;
-    assert_eq!(world.target.items().len(), 5);
-    world.finish("--overwrite").await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -350,18 +253,14 @@ fn description_shows_missing_indexes_and_eventual_replicas() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mirror_starts_from_an_export_only_if_the_stream_covers_it() {
-    for hours in [1, 30, 30 * 24] {
+async fn mirror_scans_after_an_export_only_if_the_stream_does_not_cover_it() {
+    for (hours, gaps) in [(1, 0), (30, 1), (30 * 24, 1)] {
         let world = World::new(5, 5);
         world.source.data().write("3", None);
-        let flags = format!("--since {}", format_time(now_ms() - hours * HOUR_MS));
-        if hours == 1 {
-            world.finish(&flags).await;
-            assert_eq!(world.health.mirror().scanned, 0);
-        } else {
-            world.fails(&flags, "delete the state file").await;
-            world.start_over().await;
-        }
+        let time = format_time(now_ms() - hours * HOUR_MS);
+        world.finish(&format!("--since {time}")).await;
+        let gauges = world.health.mirror();
+        assert_eq!((gauges.gaps, gauges.scanned > 0), (gaps, gaps > 0));
     }
 }
 

@@ -48,8 +48,6 @@ pub(super) struct Data {
     pub(super) stream_label: u64,
     pub(super) is_disabled: bool,
     pub(super) is_down: bool,
-    /// Whether only `BatchGetItem` fails, so that an outage begins in the middle of a round or a page.
-    pub(super) are_gets_down: bool,
     /// Iterators of earlier epochs have expired.
     pub(super) epoch: u64,
     /// The keys that scans have returned.
@@ -118,13 +116,6 @@ impl Data {
         }
     }
 
-    /// Sets the items back without records. No earlier position in the stream remains valid.
-    pub(super) fn restore(&mut self, items: BTreeMap<String, Json>) {
-        self.put("lost", 1);
-        self.trim();
-        self.items = items;
-    }
-
     fn item(&self, name: &str, is_key_only: bool) -> Option<Json> {
         let (value, mut item) = (self.items.get(name)?, key(name));
         if !is_key_only {
@@ -139,7 +130,7 @@ impl Data {
 
     fn handle(&mut self, operation: &str, request: &Json) -> Result<Json, &'static str> {
         self.requests += 1;
-        if self.is_down || (self.are_gets_down && operation == "BatchGetItem") {
+        if self.is_down {
             return Err("InternalServerError");
         } else if self.is_missing {
             return Err("ResourceNotFoundException");
