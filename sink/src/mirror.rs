@@ -10,6 +10,8 @@
 //!
 //! - A pass and the stream are never processed concurrently, and a round of the stream has each key once. So two writes of a key never race.
 //! - The state file lists only progress whose writes the target has acknowledged, so the process can be killed at any moment.
+//! - A restored source has older items than the target, so it must not be copied. It has a new ID, which is checked at each start, before
+//!   each pass, and before the first write after an outage.
 //! - The target can lose writes while no mirror runs, so each start compares a sample. A key that differs then is a *suspect* until the
 //!   stream has a record of it. A suspect that still differs when the stream has caught up is a gap.
 //!

@@ -39,6 +39,8 @@ def test_restored_table_has_its_items_and_an_empty_stream(source, tmp_path):
     with Cluster(tmp_path, regions=("eu",)) as target:
         target.run("backup", "restore", "backup")
         assert read(target.client(), table, KEY) == KEY | item(n=1)
+        ids = [it.client().describe_table(TableName=table)["Table"]["TableId"] for it in (source, target)]
+        assert ids[0] != ids[1]
         restored = StreamReader(target.client(), target.client(service="dynamodbstreams"), table)
         resumed = restored.iterator(shard, "AFTER_SEQUENCE_NUMBER", SequenceNumber=sequence)
         for iterator in (reader.iterators[shard], resumed):

@@ -90,7 +90,8 @@ impl Pair {
         &self.source.api.health
     }
 
-    /// Whether the tables are either one table at two endpoints, or a table and its restored copy. The API does not show which.
+    /// Whether the tables are either one table at two endpoints, or a table and a copy whose restore was not recorded. The API
+    /// does not show which.
     pub(super) fn has_one_identity(&self) -> bool {
         self.source.identity() == self.target.identity()
     }
@@ -189,6 +190,7 @@ impl Pair {
 
     /// Writes the source's side of each difference to the target.
     pub(super) async fn apply(&self, differences: &[Difference]) -> anyhow::Result<()> {
+        self.source.check_after_outage().await?;
         let writes: Vec<_> = differences
             .iter()
             .map(|it| (&it.key, it.source.as_ref()))

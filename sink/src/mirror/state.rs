@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::item::Key;
 use super::pair::Side;
 use super::stream::Position;
-use super::table::{GET_KEYS_MAX, Segment, Table};
+use super::table::{GET_KEYS_MAX, REPLACED_ADVICE, Segment, Table};
 
 const FORMAT: u32 = 1;
 
@@ -70,7 +70,7 @@ impl State {
         ensure!(
             self.source == source && self.target == target,
             "the state file is for a mirror from {} to {}, but the tables are {source} and {target}, and nothing was written: \
-             check the URLs, or use a new state file",
+             check the URLs. Note that {REPLACED_ADVICE}",
             self.source,
             self.target
         );

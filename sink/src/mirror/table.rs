@@ -20,6 +20,10 @@ pub(super) const WRITE_ITEMS_MAX: usize = 25;
 /// The items of a page. DynamoDB also ends a page at 1 MB.
 const PAGE_ITEMS_MAX: usize = 1000;
 
+/// The advice if a table is not the one that the mirror has started with.
+pub(super) const REPLACED_ADVICE: &str = "a restored table counts as another table. If the source was restored, the target has the newer \
+    items: list them with `hansa-sink compare`. To mirror other tables, use a new state file";
+
 /// The member `Table` of a response to `DescribeTable`.
 #[derive(Deserialize)]
 pub(super) struct Description {
@@ -33,7 +37,8 @@ impl Description {
             .await
     }
 
-    /// Names this table, and not a table that replaces it. It omits the URL, because every node of a cluster has the table.
+    /// Names this table, and not a table that replaces it or was restored from it. It omits the URL, because every node of a cluster has
+    /// the table.
     fn identity(&self) -> String {
         let text = |name: &str| self.json[name].as_str().unwrap_or("-").to_owned();
         let created = self.json["CreationDateTime"].as_f64().unwrap_or_default();
@@ -153,6 +158,8 @@ pub(super) struct Table {
     rate: Option<NonZeroU32>,
     /// The time at which the rate allows all reads so far.
     paid_until: Cell<Instant>,
+    /// The server's number of outages at the last description.
+    described_after: Cell<u64>,
 }
 
 impl Table {
@@ -164,6 +171,7 @@ impl Table {
                 .into_iter()
                 .map(|it| it.0)
                 .collect(),
+            described_after: Cell::new(api.outages()),
             api,
             description,
             rate,
@@ -195,11 +203,20 @@ impl Table {
         let description = Description::read(&self.api).await?;
         ensure!(
             description.identity() == self.identity(),
-            "the table {} at {} was replaced by another table: to mirror the new table, use a new state file",
+            "the table {} at {} was replaced, so nothing more is written: {REPLACED_ADVICE}",
             self.name(),
             self.api.address.url
         );
+        self.described_after.set(self.api.outages());
         Ok(description)
+    }
+
+    /// Fails if the table was replaced during an outage, so that the items that were read since are from another table.
+    pub(super) async fn check_after_outage(&self) -> anyhow::Result<()> {
+        if self.described_after.get() != self.api.outages() {
+            self.describe().await?;
+        }
+        Ok(())
     }
 
     /// Returns the ARN of the table's stream.

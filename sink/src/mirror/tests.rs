@@ -169,6 +169,33 @@ async fn mirror_repairs_the_target_after_each_kind_of_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn mirror_keeps_the_target_if_the_source_is_restored() {
+    // The restore ends an outage between two rounds, or within a round.
+    for is_within_round in [false, true] {
+        let world = World::new(5, 0);
+        let backup = world.source.items();
+        let operator = async {
+            pause(5).await;
+            world.source.data().put("0", 7);
+            pause(10).await;
+            world.source.data().is_down = !is_within_round;
+            world.source.data().are_gets_down = true;
+            world.source.data().put("0", 8);
+            pause(10).await;
+            let mut data = world.source.data();
+            data.restore(backup);
+            (data.is_down, data.are_gets_down) = (false, false);
+        };
+        let advice = "the target has the newer items";
+        join(world.fails("", advice), operator).await;
+        for flags in ["", "--finish", "--overwrite"] {
+            world.fails(flags, advice).await;
+        }
+        assert_eq!(world.target.items()["0"], json!({"N": "7"}));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn mirror_repairs_a_target_that_was_emptied_or_restored() {
     for is_emptied in [true, false] {
         let world = World::new(10, 0);

@@ -62,7 +62,8 @@ pub struct KeyspaceFacts {
     pub has_plain_strong_registers: bool,
     /// Whether the keyspace offers level `regional` in place of `strong`.
     pub is_regional: bool,
-
+    /// The random ID of the restore that has brought the keyspace's rows from a backup, if there was one.
+    pub restore_id: Option<u64>,
     /// The number of shards.
     pub shards: u32,
     /// The regions that store the keyspace.
@@ -161,7 +162,7 @@ impl LocalNode {
         Ok(KeyspaceFacts {
             has_plain_strong_registers: names.table_problems(id).next().is_none(),
             is_regional: names.topology().is_regional(id),
-
+            restore_id: self.0.restore_of_rows(id).map(|it| it.id),
             shards: policy.shards.into(),
             regions: names.holder_names(id),
             voters: voters.map(|it| names.region_name(it).to_owned()).collect(),

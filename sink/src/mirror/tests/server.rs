@@ -48,6 +48,8 @@ pub(super) struct Data {
     pub(super) stream_label: u64,
     pub(super) is_disabled: bool,
     pub(super) is_down: bool,
+    /// Whether only `BatchGetItem` fails, so that an outage begins in the middle of a round.
+    pub(super) are_gets_down: bool,
     /// Iterators of earlier epochs have expired.
     pub(super) epoch: u64,
     /// The keys that scans have returned.
@@ -116,6 +118,14 @@ impl Data {
         }
     }
 
+    /// Sets the items back without records, and gives the table a new ID. No earlier position in the stream remains valid.
+    pub(super) fn restore(&mut self, items: BTreeMap<String, Json>) {
+        self.put("lost", 1);
+        self.trim();
+        self.items = items;
+        self.id.push_str(" restored");
+    }
+
     fn item(&self, name: &str, is_key_only: bool) -> Option<Json> {
         let (value, mut item) = (self.items.get(name)?, key(name));
         if !is_key_only {
@@ -130,7 +140,7 @@ impl Data {
 
     fn handle(&mut self, operation: &str, request: &Json) -> Result<Json, &'static str> {
         self.requests += 1;
-        if self.is_down {
+        if self.is_down || (self.are_gets_down && operation == "BatchGetItem") {
             return Err("InternalServerError");
         } else if self.is_missing {
             return Err("ResourceNotFoundException");

@@ -132,7 +132,8 @@ async fn add_tables(stage: &Stage, key: &AccessKey, all: &mut Rows) -> Result<()
         let mut request = json!({"TableName": name});
         let table = connection.call("DescribeTable", &request).await?;
         let expiry = connection.call("DescribeTimeToLive", &request).await?;
-        let table = without(&table["Table"], &["ItemCount", "TableSizeBytes"]);
+        // A restored table has a new ID.
+        let table = without(&table["Table"], &["ItemCount", "TableSizeBytes", "TableId"]);
         all.insert(format!("table {name}"), format!("{table} {expiry}"));
         request["ConsistentRead"] = json!(true);
         loop {

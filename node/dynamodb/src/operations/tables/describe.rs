@@ -126,6 +126,15 @@ fn replica_description(table: &Table, region: &str, status: Status) -> Json {
     }))
 }
 
+/// As in DynamoDB, a restored table has a new ID. That shows a reader of its stream that the items may be older than those it has seen.
+fn table_id(call: &Call<'_>, table: &Table) -> String {
+    let (first, last) = table.generation.split_at_checked(8).unwrap_or_default();
+    let keyspace = call.node.keyspace(&table.keyspace).ok();
+    let restore = keyspace.and_then(|it| it.restore_id).unwrap_or_default();
+    let (high, low) = ((restore >> 16) & 0xffff, restore & 0xffff);
+    format!("{first}-{high:04x}-4000-8000-{low:04x}{last}")
+}
+
 fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json {
     let indexes = |is_local: bool| {
         let all = table.indexes.iter().filter(|it| it.is_local == is_local);
@@ -136,13 +145,12 @@ fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json 
     };
     let attributes = BTreeSet::from_iter(table.key_attributes()).into_iter();
     let [items, bytes] = statistics.get("").copied().unwrap_or_default();
-    let (first, last) = table.generation.split_at_checked(8).unwrap_or_default();
     let billing = json!({"BillingMode": "PAY_PER_REQUEST", "LastUpdateToPayPerRequestDateTime": seconds(table.created_ms)});
     let class = table.class_override(call.region).or(table.class.as_ref());
     let mut object = json!({
         "TableName": table.name,
         "TableArn": call.arn(table),
-        "TableId": format!("{first}-0000-4000-8000-0000{last}"),
+        "TableId": table_id(call, table),
         "TableStatus": table.status,
         "CreationDateTime": seconds(table.created_ms),
         "AttributeDefinitions": Json::from_iter(attributes.map(|it| json!({"AttributeName": it.name, "AttributeType": it.type_name}))),
