@@ -3,9 +3,13 @@
 import os
 import shlex
 import shutil
+import socket
 import subprocess
+import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
@@ -27,34 +31,34 @@ class NotRun(Exception):
     """This machine lacks something that the gate needs. The message says what to provide."""
 
 
-def run(
-    *command: Argument,
-    check: bool = True,
-    stdin: str = "",
-    env: Mapping[str, str] | None = None,
-    seconds: float = LIMIT_SECONDS,
-) -> Result:
-    """Runs a command, and captures its output. With `check`, an exit code other than 0 raises `Failed`.
-
-    The command does not inherit the `HANSA_` variables, which could select one of the user's own clusters.
-    """
-    words = [str(word) for word in command]
+def environment(additions: Mapping[str, str] | None) -> dict[str, str]:
+    """A command does not inherit the `HANSA_` variables, which could select one of the user's own clusters."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("HANSA_")}
+    return {**inherited, **(additions or {})}
+
+
+def run(*command: Argument, check: bool = True, stdin: str = "", env: Mapping[str, str] | None = None) -> Result:
+    """Runs a command, and captures its output. With `check`, an exit code other than 0 raises `Failed`."""
+    words = [str(word) for word in command]
     try:
         result = subprocess.run(
             words,
             check=False,
             input=stdin,
-            env={**inherited, **(env or {})},
+            env=environment(env),
             capture_output=True,
             text=True,
-            timeout=seconds,
+            timeout=LIMIT_SECONDS,
         )
     except subprocess.TimeoutExpired:
-        raise Failed(f"`{shlex.join(words)}` did not finish within {seconds} s") from None
+        raise Failed(f"`{shlex.join(words)}` did not finish within {LIMIT_SECONDS} s") from None
     if check and result.returncode != 0:
         raise Failed(describe(result))
     return result
+
+
+def version_of(program: Path) -> str:
+    return run(program, "--version").stdout.split()[1]
 
 
 def describe(result: Result) -> str:
@@ -74,6 +78,26 @@ def eventually(attempt: Callable[[], T], seconds: float = LIMIT_SECONDS) -> T:
         time.sleep(1)
 
 
+@contextmanager
+def repeating(action: Callable[[], None], pause_seconds: float) -> Iterator[None]:
+    """Calls `action` before the block, repeatedly in the background during it, and after it."""
+    stopped = threading.Event()
+
+    def repeat() -> None:
+        while not stopped.wait(pause_seconds):
+            action()
+
+    action()
+    with ThreadPoolExecutor(1) as pool:
+        repeater = pool.submit(repeat)
+        try:
+            yield
+        finally:
+            stopped.set()
+        repeater.result()
+    action()
+
+
 def expect(condition: object, problem: str) -> None:
     if not condition:
         raise Failed(problem)
@@ -83,3 +107,11 @@ def need_programs(*names: str) -> None:
     missing = [name for name in names if shutil.which(name) is None]
     if missing:
         raise NotRun(f"install these programs: {', '.join(missing)}")
+
+
+def need_ports(host: str, *ports: int) -> None:
+    for port in ports:
+        try:
+            socket.create_server((host, port)).close()
+        except OSError as error:
+            raise NotRun(f"the cluster needs the address {host}:{port}: {error.strerror}") from None

@@ -4,14 +4,26 @@ import argparse
 import json
 import re
 import shutil
-import socket
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import Any
 
 from . import image
-from .commands import LIMIT_SECONDS, WAIT, Argument, NotRun, Result, describe, eventually, expect, need_programs, run
-from .deployment import Deployment, Release, Setup, set_join, with_cluster_id
+from .commands import (
+    LIMIT_SECONDS,
+    WAIT,
+    Argument,
+    NotRun,
+    Result,
+    describe,
+    eventually,
+    expect,
+    need_ports,
+    need_programs,
+    run,
+)
+from .deployment import Deployment, Release, Setup
+from .files import set_join, with_settings
 
 # The service and the published client port of each node.
 SERVICES = {
@@ -31,10 +43,7 @@ class Compose(Deployment):
         need_programs("docker")
         if run("docker", "compose", "version", check=False).returncode != 0:
             raise NotRun("install Docker's Compose plugin")
-        for port in (*(port for _, port in SERVICES.values()), ADDED_PORT, *METRICS_PORTS):
-            with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", port)) == 0:
-                    raise NotRun(f"stop the program that listens on port {port}, which the cluster needs")
+        need_ports("127.0.0.1", *(port for _, port in SERVICES.values()), ADDED_PORT, *METRICS_PORTS)
         self.images = {release: image.build(setup, release) for release in (setup.earlier, setup.current)}
         self.files = setup.work / "deploy"
         self.topology = self.files / "compose/topology.toml"
@@ -68,7 +77,7 @@ class Compose(Deployment):
         for node, (service, _) in self.services.items():
             self.administer("node", "drain", node)
             self.up(service)
-            self.administer("admin", "readmit", node, "--wait", WAIT)
+            self.wait_until_voting(node)
 
     def stop(self, node: str) -> None:
         service, _ = self.services[node]
@@ -103,7 +112,7 @@ class Compose(Deployment):
         return ADDED
 
     def remove_node(self, node: str) -> None:
-        self.administer("topology", "apply", "--set", "regions.us-east.nodes=1", "--leave", node, "--wait", WAIT)
+        self.dismiss(node)
         self.services = dict(SERVICES)
         self.save_topology()
         self.compose("rm", "--stop", "--force", node)
@@ -158,7 +167,7 @@ class Compose(Deployment):
             services = services.replace("  ulimits:\n    nofile: 32768\n", "")
         (self.files / "compose.yaml").write_text(services)
         shutil.copy(release.files / "compose.wan.yaml", self.files)
-        self.topology.write_text(with_cluster_id(self.topology.read_text(), cluster_id))
+        self.topology.write_text(with_settings(self.topology.read_text(), cluster_id=cluster_id))
 
     def copy_service(self) -> Any:
         """Returns a copy of the service `us-east`, with the volume, the settings and the port of the added node."""

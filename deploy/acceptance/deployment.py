@@ -1,13 +1,12 @@
-"""The interface between a journey and a platform."""
+"""The interface between the lifecycle and a platform."""
 
 import argparse
-import re
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from .commands import Argument, Result
+from .cluster import Cluster
 
 # Every deployment has this register keyspace in all of its regions.
 KEYSPACE = "profiles"
@@ -44,7 +43,7 @@ class Setup:
         return {"XDG_CONFIG_HOME": str(self.work)}
 
 
-class Deployment(ABC):
+class Deployment(Cluster):
     """A cluster of three regions on one platform. Each method follows the commands of the manual.
 
     The constructor prepares the platform, or raises `NotRun`. A method raises `Failed` if a command fails. A method
@@ -58,17 +57,6 @@ class Deployment(ABC):
     @abstractmethod
     def add_options(parser: argparse.ArgumentParser) -> None:
         """Declares the platform's options, whose values arrive in `Setup.options`."""
-
-    @abstractmethod
-    def endpoints(self) -> dict[str, str]:
-        """Maps the name of each node, also of a stopped one, to the address at which `hansa()` reaches it."""
-
-    @abstractmethod
-    def hansa(self, *arguments: Argument, check: bool = True) -> Result:
-        """Runs `hansa` with all permissions, outside the nodes. The caller passes `--endpoint`.
-
-        The load calls this method and `endpoints()` from another thread, while the other methods run.
-        """
 
     @abstractmethod
     def install(self, release: Release, cluster_id: str) -> None:
@@ -113,22 +101,3 @@ class Deployment(ABC):
     @abstractmethod
     def diagnose(self) -> str:
         """Returns the state and the last log lines of the nodes, after a failure."""
-
-    def all_endpoints(self) -> str:
-        """Returns the value of `--endpoint` for the whole cluster."""
-        return ",".join(self.endpoints().values())
-
-    def administer(self, *arguments: Argument) -> Result:
-        """Runs `hansa` against the whole cluster."""
-        return self.hansa(*arguments, "--endpoint", self.all_endpoints())
-
-    def running_topology(self) -> str:
-        return self.administer("topology", "show", "--keep-unlisted-keyspaces").stdout
-
-
-def with_cluster_id(topology: str, cluster_id: str) -> str:
-    return re.sub(r"(?m)^cluster_id = .*$", f'cluster_id = "{cluster_id}"', topology)
-
-
-def set_join(settings: Path) -> None:
-    settings.write_text(f"join = true\n{settings.read_text()}")

@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Any
 
+from .checks import expect_restorable
 from .commands import WAIT, Argument, NotRun, Result, eventually, expect, need_programs, run
 from .deployment import KEYSPACE, Deployment, Release, Setup
 
@@ -106,7 +107,7 @@ class Kubernetes(Deployment):
             self.wait_until_ready(node)
 
     def stop(self, node: str) -> None:
-        """Kubernetes would replace a deleted pod. The journey stops only nodes that are alone in their zone."""
+        """Kubernetes would replace a deleted pod. The lifecycle stops only nodes that are alone in their zone."""
         self.kubectl("delete", "statefulset", node.removesuffix("-0"), "--cascade=foreground")
 
     def start(self, node: str) -> None:
@@ -124,7 +125,7 @@ class Kubernetes(Deployment):
         self.wait_until_ready(node)
         self.nodes = self.nodes | {node: region}
 
-        # The journey then checks that these commands have not removed the node.
+        # The lifecycle then checks that these commands have not removed the node.
         rollback = run("helm", "rollback", region, "--namespace", self.setup.name, check=False)
         expect("rollback-needs-same-nodes" in rollback.stderr, f"a rollback was not rejected: {rollback.stderr}")
         # This rollback returns to the scaled revision, and ends the state `pending-rollback`.
@@ -144,15 +145,9 @@ class Kubernetes(Deployment):
 
     def back_up(self) -> None:
         """The backup starts after the last write, so its first full backup has all rows."""
-
-        def expect_restorable() -> None:
-            listed = json.loads(self.sink("backup", "list", self.backup_location, "--json").stdout)
-            is_restorable = any(it["name"] == KEYSPACE and it["restorable"] for it in listed["keyspaces"])
-            expect(is_restorable, f"the backup is not restorable: {listed}")
-            self.sink("backup", "topology", self.backup_location)
-
         self.backup_location = self.start_backup()
-        eventually(expect_restorable)
+        eventually(lambda: expect_restorable(self.sink("backup", "list", self.backup_location, "--json")))
+        eventually(lambda: self.sink("backup", "topology", self.backup_location))
 
     def restore(self) -> None:
         self.start_backup()

@@ -1,12 +1,10 @@
 """A load that records every acknowledged write, and reads it back."""
 
 import json
-import threading
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
-from .commands import eventually, expect
+from .checks import expect_rows
+from .commands import eventually, repeating
 from .deployment import KEYSPACE, Deployment
 
 # Both kinds of write must survive the loss of one volume.
@@ -22,24 +20,8 @@ class Load:
         self.deployment = deployment
         self.acknowledged: dict[str, str] = {}
 
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        """Writes in the background, from before the block until after it."""
-        stopped = threading.Event()
-
-        def keep_writing() -> None:
-            while not stopped.wait(PAUSE_SECONDS):
-                self.write()
-
-        self.write()
-        with ThreadPoolExecutor(1) as pool:
-            writer = pool.submit(keep_writing)
-            try:
-                yield
-            finally:
-                stopped.set()
-            writer.result()
-        self.write()
+    def running(self) -> AbstractContextManager[None]:
+        return repeating(self.write, PAUSE_SECONDS)
 
     def write(self) -> None:
         number = len(self.acknowledged)
@@ -60,16 +42,10 @@ class Load:
         self._compare("--level", "strong")
 
     def _verify_regions(self) -> None:
-        status = self.deployment.administer("status", "--output", "json")
-        for region in sorted({node["region"] for node in json.loads(status.stdout)["nodes"]}):
+        for region in sorted({node["region"] for node in self.deployment.query("status")["nodes"]}):
             self._compare("--level", "eventual", "--region", region, "--stay")
 
     def _compare(self, *options: str) -> None:
         scan = self.deployment.administer("kv", "scan", KEYSPACE, *options, "--output", "jsonl", "--timeout", "60s")
-        found = {(row["key"], row["value"]) for row in map(json.loads, scan.stdout.splitlines())}
-        missing, extra = self.acknowledged.items() - found, found - self.acknowledged.items()
-        expect(
-            not missing and not extra,
-            f"a scan with `{' '.join(options)}` lacks {len(missing)} acknowledged rows {sorted(missing)[:5]}, "
-            f"and has {len(extra)} other rows {sorted(extra)[:5]}",
-        )
+        rows = ((row["key"], row["value"]) for row in map(json.loads, scan.stdout.splitlines()))
+        expect_rows(f"a scan with `{' '.join(options)}`", rows, self.acknowledged)

@@ -1,14 +1,15 @@
 """The Debian package under systemd."""
 
 import argparse
-import json
 import os
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
 
-from .commands import WAIT, Argument, NotRun, Result, eventually, expect, need_programs, run
-from .deployment import Deployment, Release, Setup, set_join, with_cluster_id
+from .checks import expect_restorable
+from .commands import Argument, NotRun, Result, eventually, expect, need_programs, run
+from .deployment import Deployment, Release, Setup
+from .files import joining_node, set_join, with_node, with_settings
 from .machine import Machine, Network, own_control_groups
 
 # The addresses of the package's example topology.
@@ -90,7 +91,7 @@ class Systemd(Deployment):
             topology = self.sink("backup", "topology", self.backup).stdout
         else:
             topology = self.machines[FIRST].path("/etc/hansa/topology.toml").read_text()
-        self.topology.write_text(with_cluster_id(topology, cluster_id))
+        self.topology.write_text(with_settings(topology, cluster_id=cluster_id))
         reuse: list[Argument] = ["--ca-from", self.certs] if self.certs.exists() else []
         self.certs = self.setup.work / f"certs-{cluster_id}"
         run(release.hansa, "certs", "create", "--topology", self.topology, *reuse, self.certs)
@@ -111,7 +112,7 @@ class Systemd(Deployment):
             self.install_package(machine, self.setup.current)
             machine.run("hansa", "config", "check", "--config", "/etc/hansa/node.toml")
             machine.run("systemctl", "restart", "hansa")
-            self.administer("admin", "readmit", node, "--wait", WAIT)
+            self.wait_until_voting(node)
 
     def stop(self, node: str) -> None:
         self.machines[node].power_off()
@@ -129,24 +130,18 @@ class Systemd(Deployment):
 
     def add_node(self) -> str:
         machine = self.prepare(ADDED, ADDED_ADDRESS, self.setup.current)
-        entry = f'name = "{ADDED}"\npeer_address = "{ADDED_ADDRESS}:7201"\nclient_address = "{ADDED_ADDRESS}:7101"\n'
-        second = '[[regions]]\nname = "eu-central"'
-        self.topology.write_text(self.running_topology().replace(second, f"[[regions.nodes]]\n{entry}\n{second}"))
+        self.topology.write_text(with_node(self.running_topology(), ADDED, ADDED_ADDRESS))
         self.hansa("certs", "create", "--topology", self.topology, self.certs)
-        machine.path("/etc/hansa/node.toml").write_text(
-            f'node = "{ADDED}"\nregion = "us-east"\njoin = "https://{ADDRESSES[FIRST]}:7101"\n'
-            f'data_dir = "/var/lib/hansa"\nlisten = "{ADDED_ADDRESS}:7101"\npeer_listen = "{ADDED_ADDRESS}:7201"\n'
-            'certs = "certs"\n'
-        )
+        settings = joining_node(ADDED, ADDED_ADDRESS, seed=ADDRESSES[FIRST], data_dir="/var/lib/hansa")
+        machine.path("/etc/hansa/node.toml").write_text(settings)
         self.enable(ADDED, machine)
-        eventually(lambda: expect(ADDED in self.administer("topology", "status").stdout, f"{ADDED} is not waiting"))
-        self.administer("topology", "apply", "--set", "regions.us-east.nodes=2", "--wait", WAIT)
+        self.admit(ADDED)
         self.machines = {**self.machines, ADDED: machine}
         self.update_topology_files()
         return ADDED
 
     def remove_node(self, node: str) -> None:
-        self.administer("topology", "apply", "--set", "regions.us-east.nodes=1", "--leave", node, "--wait", WAIT)
+        self.dismiss(node)
         self.machines = {name: machine for name, machine in self.machines.items() if name != node}
         self.owners.pop(node).close()
         self.update_topology_files()
@@ -158,13 +153,7 @@ class Systemd(Deployment):
         machine.run("install", "-m", "0644", "/dev/stdin", "/etc/hansa/sinks.toml", stdin=SINKS)
         machine.run("systemctl", "enable", "--now", "hansa-sink")
         archive = "/var/lib/hansa-sink/main"
-
-        def expect_restorable() -> None:
-            listing = machine.run("hansa-sink", "backup", "list", archive, "--json").stdout
-            keyspaces = json.loads(listing)["keyspaces"]
-            expect(keyspaces and all(it["restorable"] for it in keyspaces), f"the backup is incomplete: {listing}")
-
-        eventually(expect_restorable)
+        eventually(lambda: expect_restorable(machine.run("hansa-sink", "backup", "list", archive, "--json")))
         machine.run("systemctl", "stop", "hansa-sink")
         shutil.copytree(machine.path(machine.run("realpath", archive).stdout.strip()), self.backup)
 

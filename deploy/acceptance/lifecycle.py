@@ -1,18 +1,18 @@
 """The steps that every deployment must survive, and the checks after each step."""
 
-import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from .commands import WAIT, describe, eventually, expect
+from .checks import expect_check, expect_voting
+from .commands import eventually, expect
 from .deployment import Deployment, Release
 from .load import Load
 
 REGIONS = 3
 
 
-class Journey:
+class Lifecycle:
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
         self.load = Load(deployment)
@@ -23,7 +23,7 @@ class Journey:
 
         with self.step(f"install {setup.earlier.version}", setup.earlier):
             deployment.install(setup.earlier, "first")
-            eventually(self.expect_healthy)
+            eventually(lambda: expect_check(deployment))
             load.write()
         with self.step(f"upgrade to {setup.current.version}", setup.current), load.running():
             deployment.upgrade()
@@ -31,14 +31,14 @@ class Journey:
             for node in deployment.endpoints():
                 self.stop(node)
                 deployment.start(node)
-                self.wait_until_voting(node)
+                deployment.wait_until_voting(node)
         with self.step("back up", setup.current):
             deployment.back_up()
 
         with self.step(f"install {setup.current.version}, and restore into the empty cluster", setup.current):
             deployment.uninstall()
             deployment.install(setup.current, "second")
-            eventually(self.expect_healthy)
+            eventually(lambda: expect_check(deployment))
             # A load without writes expects no rows.
             Load(deployment).verify()
             deployment.restore()
@@ -49,7 +49,7 @@ class Journey:
             node = [name for name in deployment.endpoints() if name != added][-1]
             self.stop(node)
             deployment.replace_volume(node)
-            self.wait_until_voting(node)
+            deployment.wait_until_voting(node)
         with self.step("remove the node", setup.current), load.running():
             deployment.remove_node(added)
 
@@ -61,11 +61,8 @@ class Journey:
         yield
         names = sorted(self.deployment.endpoints())
         expect(len(names) == nodes, f"expected {nodes} nodes, but the deployment has {names}")
-        eventually(self.expect_healthy)
-        status = json.loads(self.deployment.administer("status", "--output", "json").stdout)
-        found = sorted((node["node"], node["version"], node["standing"]) for node in status["nodes"])
-        expected = [(node, release.version, "voting") for node in names]
-        expect(found == expected, f"`hansa status` reports {found}, but expected {expected}")
+        eventually(lambda: expect_check(self.deployment))
+        expect_voting(self.deployment, release.version)
         self.load.verify()
         seconds, writes = time.monotonic() - began, len(self.load.acknowledged)
         print(f"{name}: ok after {seconds:.0f} s, and all {writes} acknowledged writes were read back", flush=True)
@@ -73,22 +70,4 @@ class Journey:
     def stop(self, node: str) -> None:
         """Stops a node, and checks that `hansa check` warns about it."""
         self.deployment.stop(node)
-        eventually(lambda: self.expect_check(down=node))
-
-    def wait_until_voting(self, node: str) -> None:
-        self.deployment.administer("admin", "readmit", node, "--wait", WAIT)
-
-    def expect_healthy(self) -> None:
-        self.expect_check(down=None)
-
-    def expect_check(self, down: str | None) -> None:
-        result = self.deployment.hansa(
-            "check", "--format", "json", "--endpoint", self.deployment.all_endpoints(), check=False
-        )
-        nodes, missing = len(self.deployment.endpoints()), int(down is not None)
-        problem = f"{nodes - missing} of {nodes} nodes are running, but {describe(result)}"
-        # The exit code of a warning is 1.
-        expect(result.returncode == missing and result.stdout, problem)
-        report = json.loads(result.stdout)
-        expect((report["nodes"], report["nodes_up"]) == (nodes, nodes - missing), problem)
-        expect(down is None or any(down in finding["message"] for finding in report["findings"]), problem)
+        eventually(lambda: expect_check(self.deployment, down=node))
