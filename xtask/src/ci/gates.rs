@@ -122,6 +122,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("kubernetes", Release, Call(kubernetes)),
     gate("systemd", Release, Call(systemd)),
     gate("units", Release, Script("deploy/test-units.sh", REQUIRED)),
+    gate("journey", Release, Call(journey)),
     gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
@@ -146,6 +147,7 @@ pub(super) const RELEASE_ONLY: &[&str] = &[
     "the recovery test",
     "the rolling upgrade from the previous release",
     "the deployments with Compose, Kubernetes and systemd",
+    "the journey of one application, from its first test to production and back",
     "the other calls of the memory test, and its floods at full size",
     "the self-check during faults and against mutants",
     "the damage sweep beyond its fixed sample",
@@ -603,26 +605,31 @@ fn systemd(root: &Path, _: Scope) -> anyhow::Result<bool> {
     succeeds(command.arg("--earlier-package").arg(earlier))
 }
 
-/// Builds the optimized nodes of both releases, and returns the command that runs `deploy/acceptance` on a platform. The command
-/// needs the binary that the `sink` gate built.
+fn journey(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    let command = Command::new(root.join("deploy/acceptance/journey/run"));
+    succeeds(&mut with_acceptance_options(root, command)?)
+}
+
+/// Builds the optimized nodes of both releases, and returns the command that runs `deploy/acceptance` on a platform.
 fn acceptance(root: &Path, platform: &str) -> anyhow::Result<Command> {
+    let mut python = Command::new("python3");
+    python.args(["-B", "-m", "deploy.acceptance", platform]);
+    let mut command = with_acceptance_options(root, python)?;
+    let earlier = earlier_release::build(root)?;
+    let files = earlier_release::sources(root).join("deploy");
+    command.arg("--earlier-binary").arg(earlier);
+    command.arg("--earlier-files").arg(files);
+    Ok(command)
+}
+
+/// Builds the optimized node, and adds the options of all gates in `deploy/acceptance`. They need the binary that the `sink` gate built.
+fn with_acceptance_options(root: &Path, mut command: Command) -> anyhow::Result<Command> {
     ensure!(build_optimized(root, "hansa")?, "cannot build hansa");
-    let mut command = Command::new("python3");
-    command.current_dir(root);
     // A gate that cannot run fails, because its message would be lost in the long output of the release check.
-    command.args(["-B", "-m", "deploy.acceptance", platform, "--require"]);
-    let paths = [
-        ("--binary", target(root).join("release/hansa")),
-        ("--sink-binary", binary(root, "hansa-sink")),
-        ("--earlier-binary", earlier_release::build(root)?),
-        (
-            "--earlier-files",
-            earlier_release::sources(root).join("deploy"),
-        ),
-    ];
-    for (option, path) in paths {
-        command.arg(option).arg(path);
-    }
+    command.current_dir(root).arg("--require");
+    let hansa = target(root).join("release/hansa");
+    command.arg("--binary").arg(hansa);
+    command.arg("--sink-binary").arg(binary(root, "hansa-sink"));
     Ok(command)
 }
 
