@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from ..commands import Argument, run
+from ..commands import Argument, describe, expect, run
 from .application import TABLE
 from .processes import Processes
 
@@ -16,11 +16,11 @@ class Move:
         self.sink, self.processes = sink, processes
         self.state = work / "orders.state"
         # The source and the target.
-        self.tables = [f"{old_url}/{TABLE}", f"{new_url}/{TABLE}?env=HANSA"]
+        self.tables = [f"{old_url}/{TABLE}", f"{new_url}/{TABLE}?env=PROD"]
         self.env = dict(OLD_KEYS)
 
     def use_keys(self, keys: Mapping[str, str]) -> None:
-        self.env |= {f"HANSA_{name}": value for name, value in keys.items()}
+        self.env |= {f"PROD_{name}": value for name, value in keys.items()}
 
     def follow(self, *options: str) -> None:
         """Steps 2 and 7."""
@@ -35,6 +35,13 @@ class Move:
 
     def stop(self) -> None:
         self.processes.stop("mirror")
+
+    def start_over_after_restore(self) -> None:
+        """The mirror must not continue from a restored source without consent."""
+        result = run(*self.mirror(), env=self.env, check=False)
+        expect(result.returncode != 0 and "the target has the newer items" in result.stderr, describe(result))
+        self.state.unlink()
+        self.follow("--overwrite")
 
     def finish(self) -> None:
         """Step 5, which reverses the direction."""

@@ -139,7 +139,7 @@ class Journey:
         self.create_consumer("--from", "rows")
         with billing(self.worker):
             with self.shopping():
-                self.move.follow()
+                self.move.start_over_after_restore()
                 self.move.compare()
             self.move.finish()
             self.verify()
