@@ -129,7 +129,7 @@ fn replica_description(table: &Table, region: &str, status: Status) -> Json {
 /// As in DynamoDB, a restored table has a new ID. That shows a reader of its stream that the items may be older than those it has seen.
 fn table_id(call: &Call<'_>, table: &Table) -> String {
     let (first, last) = table.generation.split_at_checked(8).unwrap_or_default();
-    let keyspace = call.node.keyspace(&table.keyspace).ok();
+    let keyspace = call.service.node.keyspace(&table.keyspace).ok();
     let restore = keyspace.and_then(|it| it.restore_id).unwrap_or_default();
     let (high, low) = ((restore >> 16) & 0xffff, restore & 0xffff);
     format!("{first}-{high:04x}-4000-8000-{low:04x}{last}")
