@@ -80,7 +80,8 @@ def test_native_scan_and_backup_have_only_items(cluster, eu, streams, key, tmp_p
     reader.read_until(lambda: len(reader.records) == 3)
 
     scan = cluster.run("kv", "scan", "dynamodb", "--level", "strong", "--output", "jsonl").stdout
-    rows = [json.loads(it) for it in scan.splitlines()]
+    # Items can contain other characters at which `splitlines` would split.
+    rows = [json.loads(it) for it in scan.rstrip("\n").split("\n")]
     assert [json.loads(it["value"]) for it in rows if it["key"].startswith(table)] == [kept]
     assert token not in scan and secret not in scan
 
