@@ -60,7 +60,7 @@ use item::Key;
 use pair::{Pair, Side};
 use state::{Pass, State, StateFile};
 use stream::{Follower, Gap, Position, Status};
-use table::{Attributes, GET_KEYS_MAX, Segment, Table};
+use table::Table;
 
 /// The interval between two saves of the state, and so the work that a kill repeats.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
@@ -290,6 +290,7 @@ impl Mirror<'_> {
                 Ok(()) => return self.finish().await,
                 Err(error) => error.downcast::<Gap>()?,
             };
+            self.pair.check_overlap().await?;
             health.log(&format!(
                 "{gap}, so changes may be missing: repairing the target with a scan of both tables"
             ));
@@ -303,11 +304,8 @@ impl Mirror<'_> {
         if self.state.borrow().position.is_none() {
             return Ok(());
         }
-        let (source, mut segment) = (&self.pair.source, Segment::default());
-        let items = source.scan(0, 1, &mut segment, Attributes::Key).await?;
         let mut keys = self.state.borrow().recent.clone();
-        for item in items.iter().take(GET_KEYS_MAX) {
-            let key = source.key(item)?;
+        for key in self.pair.source.sample().await? {
             if keys.iter().all(|it| it.id != key.id) {
                 keys.push(key);
             }

@@ -39,7 +39,7 @@ class Move:
     def start_over_after_restore(self) -> None:
         """The mirror must not continue from a restored source without consent."""
         result = run(*self.mirror(), env=self.env, check=False)
-        expect(result.returncode != 0 and "the target has the newer items" in result.stderr, describe(result))
+        expect(result.returncode != 0 and "the target may have newer items" in result.stderr, describe(result))
         self.state.unlink()
         self.follow("--overwrite")
 

@@ -111,6 +111,18 @@ impl Pair {
         Ok(())
     }
 
+    /// Fails if the source has none of a sample of the target's items. A table whose keyspace was lost keeps its ID until its restore.
+    pub(super) async fn check_overlap(&self) -> anyhow::Result<()> {
+        let keys = self.target.sample().await?;
+        ensure!(
+            keys.is_empty() || !self.source.get(&keys, Attributes::Key).await?.is_empty(),
+            "the source has none of {} sampled items of the target, so it may have lost its data, and nothing more is written: run \
+             `hansa-sink compare`, and if the source is right, use a new state file and --overwrite",
+            keys.len()
+        );
+        Ok(())
+    }
+
     /// Examines the next page of a segment.
     pub(super) async fn scan(
         &self,

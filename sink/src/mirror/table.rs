@@ -21,8 +21,8 @@ pub(super) const WRITE_ITEMS_MAX: usize = 25;
 const PAGE_ITEMS_MAX: usize = 1000;
 
 /// The advice if a table is not the one that the mirror has started with.
-pub(super) const REPLACED_ADVICE: &str = "a restored table counts as another table. If the source was restored, the target has the newer \
-    items: list them with `hansa-sink compare`. To mirror other tables, use a new state file";
+pub(super) const REPLACED_ADVICE: &str = "a restored table counts as another table. If the source was restored, the target may have newer \
+    items, so run `hansa-sink compare` first. To start again, use a new state file";
 
 /// The member `Table` of a response to `DescribeTable`.
 #[derive(Deserialize)]
@@ -256,17 +256,17 @@ impl Table {
     }
 
     pub(super) async fn is_empty(&self) -> anyhow::Result<bool> {
-        let mut segment = Segment::default();
-        while !segment.is_done {
-            if !self
-                .scan(0, 1, &mut segment, Attributes::Key)
-                .await?
-                .is_empty()
-            {
-                return Ok(false);
-            }
+        Ok(self.sample().await?.is_empty())
+    }
+
+    /// Returns the first keys of a scan, as many as one request can get.
+    pub(super) async fn sample(&self) -> anyhow::Result<Vec<Key>> {
+        let (mut segment, mut items) = (Segment::default(), Vec::new());
+        while items.is_empty() && !segment.is_done {
+            items = self.scan(0, 1, &mut segment, Attributes::Key).await?;
         }
-        Ok(true)
+        let first = items.iter().take(GET_KEYS_MAX);
+        first.map(|it| self.key(it)).collect()
     }
 
     /// Reads the next page of the segment `number` of `count`, and advances `segment`. A page can be empty.

@@ -186,12 +186,33 @@ async fn mirror_keeps_the_target_if_the_source_is_restored() {
             data.restore(backup);
             (data.is_down, data.are_gets_down) = (false, false);
         };
-        let advice = "the target has the newer items";
+        let advice = "the target may have newer items";
         join(world.fails("", advice), operator).await;
         for flags in ["", "--finish", "--overwrite"] {
             world.fails(flags, advice).await;
         }
         assert_eq!(world.target.items()["0"], json!({"N": "7"}));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_keeps_the_target_if_the_source_has_lost_its_items() {
+    for is_trimmed in [true, false] {
+        let world = World::new(5, 0);
+        world.follow_for(10, "").await;
+        {
+            let mut data = world.source.data();
+            if is_trimmed {
+                data.put("after the loss", 1);
+                data.trim();
+            }
+            data.items.retain(|key, _| key == "after the loss");
+        }
+        for flags in ["", "--finish", "--overwrite"] {
+            world.fails(flags, "may have lost its data").await;
+        }
+        let kept = world.target.items();
+        assert!((0..5).all(|it| kept.contains_key(&it.to_string())));
     }
 }
 
