@@ -12,6 +12,7 @@
 //! - The state file lists only progress whose writes the target has acknowledged, so the process can be killed at any moment.
 //! - A restored source has older items than the target, so it must not be copied. It has a new ID, which is checked at each start, before
 //!   each pass, and before the first write after an outage.
+//! - A source that has lost its items can keep its ID. So a sample of the target is looked up in the source before a pass starts or resumes.
 //! - The target can lose writes while no mirror runs, so each start compares a sample. A key that differs then is a *suspect* until the
 //!   stream has a record of it. A suspect that still differs when the stream has caught up is a gap.
 //!
@@ -189,10 +190,16 @@ async fn mirror(options: &Options, source: Api, target: Api) -> anyhow::Result<(
         );
     }
     let state = match saved {
-        Some(state) => state,
+        Some(state) => {
+            state.check_tables(&pair.source.identity(), &pair.target.identity())?;
+            if state.position.is_none() || state.pass.is_some() {
+                let sample = pair.sample_target().await?;
+                pair.check_source(&sample, state.is_overwriting).await?;
+            }
+            state
+        }
         None => first_state(options, &pair).await?,
     };
-    state.check_tables(&pair.source.identity(), &pair.target.identity())?;
     file.write(&state)?;
     let mirror = Mirror {
         options,
@@ -227,10 +234,11 @@ async fn while_ticking(
 }
 
 async fn first_state(options: &Options, pair: &Pair) -> anyhow::Result<State> {
-    let has_items = !pair.target.is_empty().await?;
+    let sample = pair.sample_target().await?;
+    let has_items = !sample.is_empty();
     if options.since.is_some() {
         ensure!(
-            has_items || pair.source.is_empty().await?,
+            has_items || pair.is_source_empty().await?,
             "the target is empty, so it was not equal to the source: import the export first, or omit --since"
         );
     } else if has_items {
@@ -240,13 +248,15 @@ async fn first_state(options: &Options, pair: &Pair) -> anyhow::Result<State> {
              the items, or --since if they are from an export"
         );
     }
-    pair.check_direction().await?;
+    pair.check_source(&sample, true).await?;
     let position = match options.since {
         None => None,
         Some(Since::Now) => Some(Position::now(&pair.source).await?),
         Some(Since::UnixMs(ms)) => Some(Position::since(&pair.source, ms).await?),
     };
-    Ok(State::new(&pair.source, &pair.target, position))
+    let mut state = State::new(&pair.source, &pair.target, position);
+    state.is_overwriting = has_items && options.overwrite;
+    Ok(state)
 }
 
 struct Mirror<'a> {
@@ -290,7 +300,8 @@ impl Mirror<'_> {
                 Ok(()) => return self.finish().await,
                 Err(error) => error.downcast::<Gap>()?,
             };
-            self.pair.check_overlap().await?;
+            let sample = self.pair.sample_target().await?;
+            self.pair.check_source(&sample, false).await?;
             health.log(&format!(
                 "{gap}, so changes may be missing: repairing the target with a scan of both tables"
             ));
@@ -357,6 +368,7 @@ impl Mirror<'_> {
         }
         health.update_mirror(|it| it.is_copying = false);
         self.state.borrow_mut().pass = None;
+        self.state.borrow_mut().is_overwriting = false;
         self.save()
     }
 

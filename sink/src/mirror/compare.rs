@@ -77,7 +77,8 @@ pub(super) async fn compare(
         );
     }
     if options.repair {
-        pair.check_direction().await?;
+        let sample = pair.sample_target().await?;
+        pair.check_source(&sample, true).await?;
     }
     let comparison = Comparison {
         options,

@@ -102,23 +102,48 @@ impl Pair {
         ttl.is_none_or(|it| !has_expired(item, it, now_ms()))
     }
 
-    /// Fails if making the tables equal would empty the target.
-    pub(super) async fn check_direction(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.target.is_empty().await? || !self.source.is_empty().await?,
-            "the source is empty, so all items of the target would be deleted, and nothing was written: check the order of the tables"
-        );
-        Ok(())
+    /// Returns the first `count` keys of a scan, without those of expired items.
+    async fn live_keys(&self, table: &Table, count: usize) -> anyhow::Result<Vec<Key>> {
+        let (mut segment, mut keys) = (Segment::default(), Vec::new());
+        while keys.len() < count && !segment.is_done {
+            for item in table.scan(0, 1, &mut segment, Attributes::All).await? {
+                if keys.len() < count && self.is_live(&item) {
+                    keys.push(table.key(&item)?);
+                }
+            }
+        }
+        Ok(keys)
     }
 
-    /// Fails if the source has none of a sample of the target's items. A table whose keyspace was lost keeps its ID until its restore.
-    pub(super) async fn check_overlap(&self) -> anyhow::Result<()> {
-        let keys = self.target.sample().await?;
+    pub(super) async fn is_source_empty(&self) -> anyhow::Result<bool> {
+        Ok(self.live_keys(&self.source, 1).await?.is_empty())
+    }
+
+    /// Returns keys of the target for [`Pair::check_source`], or none if the target is empty.
+    pub(super) async fn sample_target(&self) -> anyhow::Result<Vec<Key>> {
+        self.live_keys(&self.target, GET_KEYS_MAX).await
+    }
+
+    /// Fails if a pass would delete the whole sample of the target, which may be the only copy of the data: a table whose keyspace
+    /// was lost keeps its ID until its restore. With `may_replace_all`, fails only if the source is also empty.
+    pub(super) async fn check_source(
+        &self,
+        sample: &[Key],
+        may_replace_all: bool,
+    ) -> anyhow::Result<()> {
+        if sample.is_empty() || !self.source.get(sample, Attributes::Key).await?.is_empty() {
+            return Ok(());
+        }
         ensure!(
-            keys.is_empty() || !self.source.get(&keys, Attributes::Key).await?.is_empty(),
+            !self.is_source_empty().await?,
+            "the source is empty, so it may have lost its data, and nothing more is written: check the order of the tables, and if \
+             the source is right, delete the target's items"
+        );
+        ensure!(
+            may_replace_all,
             "the source has none of {} sampled items of the target, so it may have lost its data, and nothing more is written: run \
              `hansa-sink compare`, and if the source is right, use a new state file and --overwrite",
-            keys.len()
+            sample.len()
         );
         Ok(())
     }

@@ -29,6 +29,9 @@ pub(super) struct State {
     pub(super) position: Option<Position>,
     /// The pass that must complete before the stream is read.
     pub(super) pass: Option<Pass>,
+    /// Whether the first pass is incomplete, and `--overwrite` has allowed it to replace all items of the target.
+    #[serde(default)]
+    pub(super) is_overwriting: bool,
     /// The keys that were made equal last, newest first. A target that was set back has lost these writes.
     #[serde(default)]
     pub(super) recent: Vec<Key>,
@@ -45,6 +48,7 @@ impl State {
             target: target.identity(),
             position,
             pass: None,
+            is_overwriting: false,
             recent: Vec::new(),
             suspects: HashMap::new(),
         }

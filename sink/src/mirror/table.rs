@@ -255,10 +255,6 @@ impl Table {
         request
     }
 
-    pub(super) async fn is_empty(&self) -> anyhow::Result<bool> {
-        Ok(self.sample().await?.is_empty())
-    }
-
     /// Returns the first keys of a scan, as many as one request can get.
     pub(super) async fn sample(&self) -> anyhow::Result<Vec<Key>> {
         let (mut segment, mut items) = (Segment::default(), Vec::new());

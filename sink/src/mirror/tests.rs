@@ -217,6 +217,48 @@ async fn mirror_keeps_the_target_if_the_source_has_lost_its_items() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn mirror_does_not_resume_a_pass_if_the_source_has_lost_its_items() {
+    let world = World::new(100, 0);
+    world.follow_for(12, "--rate 5 --segments 2").await;
+    let copied = world.target.items();
+    assert!((1..100).contains(&copied.len()));
+    world.source.data().items.clear();
+    world.fails("", "the source is empty").await;
+    world.source.data().put("after the loss", 1);
+    world.fails("--overwrite", "the source has none of").await;
+    assert_eq!(world.target.items(), copied);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_resumes_overwriting_a_target_with_other_items() {
+    let world = World::new(0, 30);
+    world.source.data().put("only in the source", 1);
+    // The rate allows the check of the sample, but not the whole scan of the target.
+    world
+        .follow_for(55, "--overwrite --rate 1 --segments 1")
+        .await;
+    assert!((1..30).contains(&world.target.items().len()));
+    assert!(!world.target.items().contains_key("only in the source"));
+    world.finish("").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_repairs_a_target_whose_items_have_all_expired_during_a_gap() {
+    let world = World::new(0, 0);
+    world.source.data().put("old", now_ms() / 1000 - 60);
+    world.follow_for(10, "").await;
+    assert!(world.target.items().contains_key("old"));
+    {
+        let mut data = world.source.data();
+        data.expire("old");
+        data.put("new", 1);
+        data.trim();
+    }
+    world.finish("").await;
+    assert_eq!(world.health.mirror().gaps, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn mirror_repairs_a_target_that_was_emptied_or_restored() {
     for is_emptied in [true, false] {
         let world = World::new(10, 0);
