@@ -2,7 +2,18 @@
 
 import pytest
 from nodes import Cluster, eventually
-from support import STREAM, StreamReader, create_table, item, outcome, read, rejected, values
+from support import (
+    STREAM,
+    StreamReader,
+    create_table,
+    item,
+    outcome,
+    read,
+    rejected,
+    table_request,
+    values,
+    wait_until_active,
+)
 
 KEY = item(p="a", r=0)
 
@@ -48,6 +59,22 @@ def test_restored_table_has_its_items_and_an_empty_stream(source, tmp_path):
                 restored.streams.get_records(ShardIterator=iterator)
         write(target, "eu", table, 2)
         assert streamed_numbers(target, "eu", table, 2) == [2]
+
+
+def test_table_keeps_its_id_until_its_keyspace_is_dropped(tmp_path):
+    with Cluster(tmp_path, regions=("eu",)) as cluster:
+        client = cluster.client()
+
+        def table_id(name):
+            return client.describe_table(TableName=name)["Table"]["TableId"]
+
+        deleted, kept = (client.create_table(**table_request())["TableDescription"] for _ in range(2))
+        for table in (deleted, kept):
+            wait_until_active(client, table["TableName"])
+            assert table_id(table["TableName"]) == table["TableId"]
+        assert client.delete_table(TableName=deleted["TableName"])["TableDescription"]["TableId"] == deleted["TableId"]
+        cluster.run("keyspace", "drop", "dynamodb", "--purge")
+        eventually(lambda: table_id(kept["TableName"]) != kept["TableId"], "another ID")
 
 
 def test_node_with_a_new_disk_serves_the_whole_stream_once(source):

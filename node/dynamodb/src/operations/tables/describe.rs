@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hansa_consistency::unstable::Reason;
 use hansa_node::audit::timestamp;
 use hansa_proto::v1::Level;
 use serde::Deserialize;
@@ -127,15 +128,19 @@ fn replica_description(table: &Table, region: &str, status: Status) -> Json {
 }
 
 /// As in DynamoDB, a restored table has a new ID. That shows a reader of its stream that the items may be older than those it has seen.
-fn table_id(call: &Call<'_>, table: &Table) -> String {
+/// A table whose keyspace was dropped has another ID too. Fails if this node cannot tell whether the keyspace exists.
+fn table_id(call: &Call<'_>, table: &Table) -> Result<String> {
     let (first, last) = table.generation.split_at_checked(8).unwrap_or_default();
-    let keyspace = call.service.node.keyspace(&table.keyspace).ok();
-    let restore = keyspace.and_then(|it| it.restore_id).unwrap_or_default();
+    let (variant, restore) = match call.service.node.keyspace(&table.keyspace) {
+        Ok(facts) => ("8000", facts.restore_id.unwrap_or_default()),
+        Err(failure) if failure.has_reason(Reason::UnknownKeyspace) => ("9000", 0),
+        Err(failure) => return Err(failure.into()),
+    };
     let (high, low) = ((restore >> 16) & 0xffff, restore & 0xffff);
-    format!("{first}-{high:04x}-4000-8000-{low:04x}{last}")
+    Ok(format!("{first}-{high:04x}-4000-{variant}-{low:04x}{last}"))
 }
 
-fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json {
+fn description(call: &Call<'_>, table: &Table, id: Option<&str>, statistics: &Statistics) -> Json {
     let indexes = |is_local: bool| {
         let all = table.indexes.iter().filter(|it| it.is_local == is_local);
         Some(Vec::from_iter(
@@ -150,7 +155,7 @@ fn description(call: &Call<'_>, table: &Table, statistics: &Statistics) -> Json 
     let mut object = json!({
         "TableName": table.name,
         "TableArn": call.arn(table),
-        "TableId": table_id(call, table),
+        "TableId": id,
         "TableStatus": table.status,
         "CreationDateTime": seconds(table.created_ms),
         "AttributeDefinitions": Json::from_iter(attributes.map(|it| json!({"AttributeName": it.name, "AttributeType": it.type_name}))),
@@ -209,14 +214,15 @@ async fn statistics(call: &Call<'_>, table: &Table) -> Result<Statistics> {
 
 /// Responds to a change that is stored. As in DynamoDB, the description shows the table at the start of the change.
 pub(super) async fn changed(call: &Call<'_>, table: Table) -> Result<Response> {
-    // The change must not be reported as failed only because of the approximate counts.
+    // The change must not be reported as failed only because the approximate counts or the ID are unavailable.
     let statistics = statistics(call, &table).await.unwrap_or_default();
     let _ = tokio::time::timeout(
         COMPLETE_WITHIN,
         call.service.catalog.await_completion(&table),
     )
     .await;
-    let mut object = description(call, &table, &statistics);
+    let id = table_id(call, &table).ok();
+    let mut object = description(call, &table, id.as_deref(), &statistics);
     if table.status == Status::Deleting {
         for member in OMITTED_AFTER_DELETION {
             object[member] = Json::Null;
@@ -229,9 +235,11 @@ pub(in crate::operations) async fn table(call: &Call<'_>, request: Named) -> Res
     let table = call
         .definition(Some(required_name(&request.table_name)?))
         .await?;
+    let statistics = statistics(call, &table).await?;
+    let id = table_id(call, &table)?;
     Ok(Response::of(
         "Table",
-        description(call, &table, &statistics(call, &table).await?),
+        description(call, &table, Some(id.as_str()), &statistics),
     ))
 }
 
