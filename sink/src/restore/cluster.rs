@@ -270,15 +270,8 @@ async fn prepare(options: &ClusterOptions) -> anyhow::Result<(Archive, Nodes, Pl
         .provide(&archive, &plan.jobs, connection, &nodes);
     provided.await?;
     Job::share_shift(&mut plan.jobs, plan.time_ms, &archive, &nodes).await?;
-    // Another command may have started while this one checked the files.
-    let keyspaces = find_nodes(connection).await?.topology.keyspaces;
-    let is_first = keyspaces.iter().all(|it| it.restore.is_none())
-        && plan.jobs.iter().all(|it| !it.is_resumed);
-    Job::record_starts(&mut plan.jobs, &nodes).await?;
-    if let Some(rules) = &plan.rules
-        && is_first
-        && plan.jobs.iter().any(Job::has_recorded_start)
-    {
+    let is_first = Job::record_starts(&mut plan.jobs, &nodes).await?;
+    if is_first && let Some(rules) = &plan.rules {
         let added = rules.add_tokens(&nodes).await;
         added.context("cannot add the saved tokens to the access rules")?;
     }

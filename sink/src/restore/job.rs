@@ -190,14 +190,18 @@ impl Job {
         Ok(())
     }
 
-    /// Whether this command has recorded the start of the job.
-    pub(super) fn has_recorded_start(&self) -> bool {
-        self.restore.is_some()
-    }
-
     /// Records the start of all unfinished jobs, and of those that an earlier command could not record. Sessions, sinks and sites continue
     /// as soon as no record is unfinished, so this must precede the end of the first job.
-    pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<()> {
+    ///
+    /// Returns whether this command has recorded the start of the cluster's first restore.
+    pub(super) async fn record_starts(jobs: &mut [Job], nodes: &Nodes) -> anyhow::Result<bool> {
+        // `nodes` lacks the records of a command that has started while this one checked the files.
+        let caller = Caller::any(nodes)?;
+        let topology = caller.call((), |node, ()| async move { node.topology().await });
+        let keyspaces = topology.await?.keyspaces;
+        let is_first =
+            keyspaces.iter().all(|it| it.restore.is_none()) && jobs.iter().all(|it| !it.is_resumed);
+        let mut has_recorded = false;
         for job in jobs {
             if job.is_complete()
                 && !predecessor::is_unrecorded(nodes, &job.target, &job.record.goal)
@@ -214,8 +218,9 @@ impl Job {
                 break;
             }
             job.restore = Some(restore);
+            has_recorded = true;
         }
-        Ok(())
+        Ok(is_first && has_recorded)
     }
 
     pub(super) fn is_complete(&self) -> bool {

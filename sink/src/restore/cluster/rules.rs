@@ -15,7 +15,7 @@ use crate::archive::settings::Kind;
 use crate::nodes::Nodes;
 use crate::restore::calls::Caller;
 
-/// The number of tokens that a user may have, as in `node/src/limits.rs`.
+/// The number of tokens that a user may have, which a test compares with `node/src/limits.rs`. The sink does not link the node.
 const TOKENS_MAX: usize = 8;
 
 /// The rules as JSON, with the version 0 that the first rules of a cluster replace.
@@ -282,6 +282,13 @@ mod tests {
             "users": {"here": {"region": "eu"}, "any": {}}
         });
         assert_eq!(rules.0, expected);
+    }
+
+    #[test]
+    fn token_limit_equals_that_of_the_node() {
+        let limits = include_str!("../../../../node/src/limits.rs");
+        let definition = format!("pub const TOKENS_MAX: usize = {TOKENS_MAX};");
+        assert!(limits.contains(&definition), "the node has another limit");
     }
 
     #[test]
