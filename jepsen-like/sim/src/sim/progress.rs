@@ -185,6 +185,11 @@ impl World {
         probes::answered(self, number, result);
     }
 
+    /// Whether a node can use all nodes of the cluster.
+    pub(super) fn has_all_nodes(&self, node: NodeId) -> bool {
+        View::of(self).has_all_nodes(node)
+    }
+
     /// Shows the monitor the call that the coordinator with this number serves. A hurried call cannot wait for several other transactions,
     /// so it does not count if it ends with `CONTENDED` or `DEADLINE_EXCEEDED`.
     pub(super) fn monitor_transaction(

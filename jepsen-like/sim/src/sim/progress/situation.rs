@@ -123,6 +123,14 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether a node can use all nodes of the cluster.
+    pub(super) fn has_all_nodes(&self, node: NodeId) -> bool {
+        let group = self.groups.get(&node);
+        let is_missing = |it: &NodeId| !group.is_some_and(|group| group.contains(it));
+        let mut nodes = self.world.nodes.keys();
+        !nodes.any(|it| self.world.topology().has(*it) && is_missing(it))
+    }
+
     /// Returns `None` if the client's node does not work, or has left the cluster.
     pub(super) fn situation<'b>(
         &'b self,

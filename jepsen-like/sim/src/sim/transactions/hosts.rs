@@ -150,7 +150,9 @@ impl Transactions {
         self.hosts
             .calls
             .insert(number, (id, record_of(&call), call.context.clone()));
-        let is_hurried = self.is_hurried(world);
+        // Without a spare voter, each lost message or step costs a timeout. The calls of a burst then get too few rounds for their turns.
+        let is_slowed = self.settings.burst_every_us.is_some() && !world.has_all_nodes(host.node);
+        let is_hurried = is_slowed || self.is_hurried(world);
         world.monitor_transaction(number, host.node, &call, is_hurried);
         let queue = self.hosts.queue(world, host);
         let group = match &self.regional {
