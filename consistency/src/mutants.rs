@@ -1217,7 +1217,7 @@ rules! {
     SharedEntryRepeatsEtag: Simulator, Script("each_put_in_a_shared_entry_has_its_own_etag");
     /// Intents time out as soon on a slow link as on a fast link, so that recoveries compete with live coordinators.
     SlowLinkRecovered: Stories("contended");
-    /// A transaction that has run out of time on a slow link starts again at the end of its rows' queues.
+    /// A transaction that has run out of time starts again at the end of its rows' queues.
     RetryLosesPlace: Stories("contended");
     /// A strong write that has run out of time behind transactions on a slow link starts again at the end of its row's queue.
     WriteLosesPlace: Stories("contended");

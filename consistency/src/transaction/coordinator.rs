@@ -298,11 +298,10 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         self.group.pass_on(rows, self.reader.steps.host.now());
     }
 
-    /// Leaves the priority of a failed group to the node's next group, if the link is slow. `inherited` is the priority that it has taken.
+    /// Leaves the priority of a failed group to the node's next group. `inherited` is the priority that it has taken.
     fn pass_on_priority(&mut self, inherited: Option<KeptPriority>) {
         let steps = &self.reader.steps;
-        let is_kept =
-            steps.unit.is_slow() && !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
+        let is_kept = !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
         let Some(priority) = self.priority.filter(|_| is_kept) else {
             return;
         };
@@ -312,8 +311,8 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
             wasted_turns,
         };
         self.group.keep_priority(kept, &self.awaited);
-        // The next group needs the claims too. Without one, they expire after `CLAIM_UNITS`.
-        self.cleanup.claims = None;
+        // On a slow link, the next group needs the claims too. Without one, they block their rows for `CLAIM_UNITS`.
+        self.cleanup.claims.take_if(|_| steps.unit.is_slow());
     }
 
     /// Adds the calls that have joined the group.

@@ -1,6 +1,6 @@
-//! Keeps the priority of a request that fails on a slow link, for its retry. Only speed and fairness depend on this file.
+//! Keeps the priority of a request that has run out of time, for its retry. Only speed and fairness depend on this file.
 //!
-//! A deadline then allows only a few round trips. If each retry started at the end of a row's queue, it would spend them waiting for an
+//! A deadline may allow only a few round trips. If each retry started at the end of a row's queue, it would spend them waiting for an
 //! older request that is about to give up too, and no request would commit.
 
 use std::collections::BTreeMap;

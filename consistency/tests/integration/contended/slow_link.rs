@@ -1,4 +1,4 @@
-//! Requests of several regions on the same rows, while the default deadline allows only five to seven round trips.
+//! Requests of several regions on the same rows, while a deadline allows only five to nine round trips.
 
 use std::time::Duration;
 
@@ -214,6 +214,19 @@ fn a_slow_region_gets_its_turn_beside_a_fast_region() {
 fn two_regions_take_turns_over_a_slow_link() {
     let waits = Vec::from_iter(waits_of_two_regions(Rules::default()));
     assert!(waits.iter().all(|it| *it < STALL), "{waits:?}");
+}
+
+#[test]
+fn two_regions_take_turns_with_a_short_deadline_on_a_link_that_is_not_slow() {
+    for pause_ms in [0, 300] {
+        let mut clients = [1, 2].map(|node| Client {
+            deadline: Duration::from_secs(2),
+            ..Client::new(node)
+        });
+        let play = without_region_a(Rules::default(), 0);
+        let wait = longest_wait(play, &mut clients, pause_ms);
+        assert!(wait < STALL, "pause of {pause_ms} ms: {wait:?}");
+    }
 }
 
 #[test]
