@@ -12,9 +12,9 @@
 //! - The state file lists only progress whose writes the target has acknowledged, so the process can be killed at any moment.
 //! - A restored source has older items than the target, so it must not be copied. It has a new ID, which is checked at each start, before
 //!   each pass, and before the first write after an outage.
-//! - A source that has lost its items can keep its ID. So a sample of the target is looked up in the source before a pass starts or resumes.
-//! - The target can lose writes while no mirror runs, so each start compares a sample. A key that differs then is a *suspect* until the
-//!   stream has a record of it. A suspect that still differs when the stream has caught up is a gap.
+//! - A source that has lost its items can keep its ID. So before a pass deletes items, a sample must show that it will delete only few.
+//! - Either table can lose writes while no mirror runs, so each start compares a sample. A key that differs then is a *suspect* until the
+//!   stream has a record of it. If a suspect still differs when the stream has caught up, the mirror exits: it cannot tell which is right.
 //!
 //! # Reading order
 //!
@@ -58,7 +58,7 @@ use crate::health::{self, Dependency, Health};
 use address::Address;
 use api::{Api, NOT_FOUND, is_kind};
 use item::Key;
-use pair::{Pair, Side};
+use pair::{CHOOSE_ADVICE, Pair, Side};
 use state::{Pass, State, StateFile};
 use stream::{Follower, Gap, Position, Status};
 use table::Table;
@@ -192,10 +192,6 @@ async fn mirror(options: &Options, source: Api, target: Api) -> anyhow::Result<(
     let state = match saved {
         Some(state) => {
             state.check_tables(&pair.source.identity(), &pair.target.identity())?;
-            if state.position.is_none() || state.pass.is_some() {
-                let sample = pair.sample_target().await?;
-                pair.check_source(&sample, state.is_overwriting).await?;
-            }
             state
         }
         None => first_state(options, &pair).await?,
@@ -234,11 +230,10 @@ async fn while_ticking(
 }
 
 async fn first_state(options: &Options, pair: &Pair) -> anyhow::Result<State> {
-    let sample = pair.sample_target().await?;
-    let has_items = !sample.is_empty();
+    let has_items = !pair.is_empty(&pair.target).await?;
     if options.since.is_some() {
         ensure!(
-            has_items || pair.is_source_empty().await?,
+            has_items || pair.is_empty(&pair.source).await?,
             "the target is empty, so it was not equal to the source: import the export first, or omit --since"
         );
     } else if has_items {
@@ -248,7 +243,7 @@ async fn first_state(options: &Options, pair: &Pair) -> anyhow::Result<State> {
              the items, or --since if they are from an export"
         );
     }
-    pair.check_source(&sample, true).await?;
+    pair.check_source_has_items().await?;
     let position = match options.since {
         None => None,
         Some(Since::Now) => Some(Position::now(&pair.source).await?),
@@ -300,8 +295,6 @@ impl Mirror<'_> {
                 Ok(()) => return self.finish().await,
                 Err(error) => error.downcast::<Gap>()?,
             };
-            let sample = self.pair.sample_target().await?;
-            self.pair.check_source(&sample, false).await?;
             health.log(&format!(
                 "{gap}, so changes may be missing: repairing the target with a scan of both tables"
             ));
@@ -310,15 +303,17 @@ impl Mirror<'_> {
         }
     }
 
-    /// Compares the keys that were written last, and the first keys of the source, before this process writes any.
+    /// Compares the keys that were written last, and the first keys of each table, before this process writes any.
     async fn find_suspects(&self) -> anyhow::Result<()> {
         if self.state.borrow().position.is_none() {
             return Ok(());
         }
         let mut keys = self.state.borrow().recent.clone();
-        for key in self.pair.source.sample().await? {
-            if keys.iter().all(|it| it.id != key.id) {
-                keys.push(key);
+        for table in [&self.pair.source, &self.pair.target] {
+            for key in table.sample().await? {
+                if keys.iter().all(|it| it.id != key.id) {
+                    keys.push(key);
+                }
             }
         }
         for key in self.pair.unequal(&keys).await? {
@@ -327,18 +322,17 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Fails with a gap if a suspect still differs. The stream must have caught up.
+    /// Fails if a suspect still differs. The stream must have caught up.
     async fn check_suspects(&self) -> anyhow::Result<()> {
         let keys: Vec<Key> = self.state.borrow().suspects.values().cloned().collect();
-        let lost = self.pair.unequal(&keys).await?;
-        self.state.borrow_mut().suspects.clear();
-        if let Some(key) = lost.first() {
-            let reason = format!(
-                "the item {} differs without a record in the stream",
+        if let Some(key) = self.pair.unequal(&keys).await?.first() {
+            bail!(
+                "the item {} differs without a record in the stream, so one table may have lost data, and nothing more is written: \
+                 {CHOOSE_ADVICE}",
                 key.text
             );
-            return Err(Gap(reason).into());
         }
+        self.state.borrow_mut().suspects.clear();
         Ok(())
     }
 
@@ -360,6 +354,13 @@ impl Mirror<'_> {
         let Some(count) = self.state.borrow().pass.as_ref().map(Pass::segments) else {
             return Ok(());
         };
+        // Only the scan of the target finds items to delete.
+        if !self.with_pass(|it| it.has_scanned(Side::Target))? {
+            self.pair.check_source_has_items().await?;
+            if !self.state.borrow().is_overwriting {
+                self.pair.check_few_deletes().await?;
+            }
+        }
         let health = self.pair.health();
         health.log("copying the table");
         health.update_mirror(|it| it.is_copying = true);

@@ -77,8 +77,7 @@ pub(super) async fn compare(
         );
     }
     if options.repair {
-        let sample = pair.sample_target().await?;
-        pair.check_source(&sample, true).await?;
+        pair.check_source_has_items().await?;
     }
     let comparison = Comparison {
         options,

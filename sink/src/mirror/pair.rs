@@ -13,6 +13,10 @@ use crate::health::Health;
 /// The concurrent batches of one page or round. This bounds the items in memory, and hides the round trips to a distant table.
 const BATCHES_AT_ONCE: usize = 8;
 
+/// What to do if the mirror cannot tell which table is right.
+pub(super) const CHOOSE_ADVICE: &str = "run `hansa-sink compare`, and then mirror from the table that is right, with a new state file \
+    and --overwrite";
+
 /// The table that is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
@@ -115,35 +119,33 @@ impl Pair {
         Ok(keys)
     }
 
-    pub(super) async fn is_source_empty(&self) -> anyhow::Result<bool> {
-        Ok(self.live_keys(&self.source, 1).await?.is_empty())
+    pub(super) async fn is_empty(&self, table: &Table) -> anyhow::Result<bool> {
+        Ok(self.live_keys(table, 1).await?.is_empty())
     }
 
-    /// Returns keys of the target for [`Pair::check_source`], or none if the target is empty.
-    pub(super) async fn sample_target(&self) -> anyhow::Result<Vec<Key>> {
-        self.live_keys(&self.target, GET_KEYS_MAX).await
+    /// Fails if a pass would delete all items of the target.
+    pub(super) async fn check_source_has_items(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.is_empty(&self.target).await? || !self.is_empty(&self.source).await?,
+            "the source is empty, so it may have lost its data, and nothing more is written: check the order of the tables, restore \
+             the source, or mirror in the opposite direction. If the source should be empty, delete the target's items"
+        );
+        Ok(())
     }
 
-    /// Fails if a pass would delete the whole sample of the target, which may be the only copy of the data: a table whose keyspace
-    /// was lost keeps its ID until its restore. With `may_replace_all`, fails only if the source is also empty.
-    pub(super) async fn check_source(
-        &self,
-        sample: &[Key],
-        may_replace_all: bool,
-    ) -> anyhow::Result<()> {
-        if sample.is_empty() || !self.source.get(sample, Attributes::Key).await?.is_empty() {
+    /// Fails if a pass would delete over a tenth of a sample of the target, which may be the only copy of the data: a table whose
+    /// keyspace was lost keeps its ID until its restore.
+    pub(super) async fn check_few_deletes(&self) -> anyhow::Result<()> {
+        let sample = self.live_keys(&self.target, GET_KEYS_MAX).await?;
+        if sample.is_empty() {
             return Ok(());
         }
+        let count = sample.len();
+        let lacking = count - self.source.get(&sample, Attributes::Key).await?.len();
         ensure!(
-            !self.is_source_empty().await?,
-            "the source is empty, so it may have lost its data, and nothing more is written: check the order of the tables, and if \
-             the source is right, delete the target's items"
-        );
-        ensure!(
-            may_replace_all,
-            "the source has none of {} sampled items of the target, so it may have lost its data, and nothing more is written: run \
-             `hansa-sink compare`, and if the source is right, use a new state file and --overwrite",
-            sample.len()
+            lacking <= count.div_ceil(10),
+            "the source lacks {lacking} of {count} sampled items of the target, so it may have lost its data, and nothing more is \
+             written: {CHOOSE_ADVICE}"
         );
         Ok(())
     }

@@ -102,6 +102,10 @@ impl Pass {
         self.segments.len()
     }
 
+    pub(super) fn has_scanned(&mut self, side: Side) -> bool {
+        (0..self.segments()).all(|number| self.segment(side, number).is_done)
+    }
+
     pub(super) fn segment(&mut self, side: Side, number: usize) -> &mut Segment {
         &mut self.segments[number][usize::from(side == Side::Target)]
     }

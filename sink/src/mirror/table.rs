@@ -21,8 +21,9 @@ pub(super) const WRITE_ITEMS_MAX: usize = 25;
 const PAGE_ITEMS_MAX: usize = 1000;
 
 /// The advice if a table is not the one that the mirror has started with.
-pub(super) const REPLACED_ADVICE: &str = "a restored table counts as another table. If the source was restored, the target may have newer \
-    items, so run `hansa-sink compare` first. To start again, use a new state file";
+pub(super) const REPLACED_ADVICE: &str = "a table counts as another table after a restore, and while its keyspace is dropped. After a \
+    drop, create the keyspace again, and repeat the command. If the source was restored, the target may have newer items, so run \
+    `hansa-sink compare` first. To start again, use a new state file";
 
 /// The member `Table` of a response to `DescribeTable`.
 #[derive(Deserialize)]

@@ -197,45 +197,68 @@ async fn mirror_keeps_the_target_if_the_source_is_restored() {
 
 #[tokio::test(start_paused = true)]
 async fn mirror_keeps_the_target_if_the_source_has_lost_its_items() {
-    for is_trimmed in [true, false] {
-        let world = World::new(5, 0);
-        world.follow_for(10, "").await;
-        {
-            let mut data = world.source.data();
-            if is_trimmed {
+    for (is_trimmed, words) in [(true, "lacks"), (false, "without a record")] {
+        for rewritten in [0, 1, 15] {
+            let world = World::new(20, 0);
+            world.follow_for(10, "").await;
+            {
+                let mut data = world.source.data();
+                data.items.clear();
                 data.put("after the loss", 1);
-                data.trim();
+                (0..rewritten).for_each(|it| data.put(&it.to_string(), 7));
+                if is_trimmed {
+                    data.trim();
+                }
             }
-            data.items.retain(|key, _| key == "after the loss");
+            for flags in ["", "--finish", "--overwrite"] {
+                world.fails(flags, words).await;
+            }
+            let kept = world.target.items();
+            assert!((0..20).all(|it| kept.contains_key(&it.to_string())));
         }
-        for flags in ["", "--finish", "--overwrite"] {
-            world.fails(flags, "may have lost its data").await;
-        }
-        let kept = world.target.items();
-        assert!((0..5).all(|it| kept.contains_key(&it.to_string())));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn mirror_does_not_resume_a_pass_if_the_source_has_lost_its_items() {
-    let world = World::new(100, 0);
-    world.follow_for(12, "--rate 5 --segments 2").await;
-    let copied = world.target.items();
-    assert!((1..100).contains(&copied.len()));
-    world.source.data().items.clear();
-    world.fails("", "the source is empty").await;
-    world.source.data().put("after the loss", 1);
-    world.fails("--overwrite", "the source has none of").await;
-    assert_eq!(world.target.items(), copied);
+async fn interrupted_copy_follows_deletes_but_not_a_loss() {
+    for is_lost in [true, false] {
+        let world = World::new(100, 0);
+        world.follow_for(12, "--rate 5 --segments 2").await;
+        let copied = world.target.items();
+        assert!((1..100).contains(&copied.len()));
+        if is_lost {
+            world.source.data().items.clear();
+            world.fails("--overwrite", "without a record").await;
+            assert_eq!(world.target.items(), copied);
+        } else {
+            (0..100).for_each(|it| world.source.data().write(&it.to_string(), None));
+            world.finish("").await;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn mirror_keeps_the_target_if_the_tables_were_not_equal_at_the_given_time() {
+    for (source_items, is_changed) in [(5, true), (20, true), (2, false)] {
+        let world = World::new(source_items, 20);
+        if is_changed {
+            world.target.data().put("1", 7);
+        }
+        let before = world.target.items();
+        for flags in ["--since now", "--finish"] {
+            world.fails(flags, "without a record").await;
+        }
+        assert_eq!(world.target.items(), before);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn mirror_resumes_overwriting_a_target_with_other_items() {
     let world = World::new(0, 30);
     world.source.data().put("only in the source", 1);
-    // The rate allows the check of the sample, but not the whole scan of the target.
+    // The rate does not allow the whole scan of the target.
     world
-        .follow_for(55, "--overwrite --rate 1 --segments 1")
+        .follow_for(25, "--overwrite --rate 1 --segments 1")
         .await;
     assert!((1..30).contains(&world.target.items().len()));
     assert!(!world.target.items().contains_key("only in the source"));
@@ -259,7 +282,7 @@ async fn mirror_repairs_a_target_whose_items_have_all_expired_during_a_gap() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn mirror_repairs_a_target_that_was_emptied_or_restored() {
+async fn mirror_continues_only_after_a_repair_if_the_target_has_lost_writes() {
     for is_emptied in [true, false] {
         let world = World::new(10, 0);
         world.follow_for(20, "").await;
@@ -273,8 +296,9 @@ async fn mirror_repairs_a_target_that_was_emptied_or_restored() {
         // The evidence outlasts a run that writes other keys and is killed.
         world.source.data().put("later", 1);
         world.follow_for(8, "").await;
+        world.fails("--finish", "without a record").await;
+        assert_eq!(world.compare("--repair --overwrite").await.unwrap().0, 0);
         world.finish("").await;
-        assert_eq!(world.health.mirror().gaps, 1);
     }
 }
 
