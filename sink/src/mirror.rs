@@ -366,6 +366,8 @@ impl Mirror<'_> {
         health.update_mirror(|it| it.is_copying = true);
         for side in Side::SCAN_ORDER {
             try_join_all((0..count).map(|number| self.copy_segment(side, number, count))).await?;
+            // Without this save, a restart could check the items that the pass has copied.
+            self.save()?;
         }
         health.update_mirror(|it| it.is_copying = false);
         self.state.borrow_mut().pass = None;
