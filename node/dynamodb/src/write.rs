@@ -26,7 +26,6 @@ use bytes::Bytes;
 use hansa_consistency::unstable::Reason;
 use hansa_consistency::unstable::transaction::Write;
 use hansa_node::unstable::endpoint::{Address, LocalNode};
-use serde_json::value::to_raw_value;
 
 pub(crate) use self::markers::Claimant;
 pub(crate) use self::tokens::Token;
@@ -303,22 +302,15 @@ impl Mutation {
         // In a regional table, the new image can be the old image of a concurrent write's record.
         let may_become_old =
             self.table.is_regional && stream.paged_from_ms.is_some() && stream.view.contains("OLD");
-        let raw = |item: &Item| to_raw_value(item).map_err(Error::internal);
         let record = Record {
             event: Cow::Borrowed(match (old, new) {
                 (_, None) => "REMOVE",
                 (None, _) => "INSERT",
                 _ => "MODIFY",
             }),
-            keys: raw(&self.key)?,
-            old: old
-                .filter(|_| stream.view.contains("OLD"))
-                .map(raw)
-                .transpose()?,
-            new: new
-                .filter(|_| stream.view.contains("NEW") || may_become_old)
-                .map(raw)
-                .transpose()?,
+            keys: &self.key,
+            old: old.filter(|_| stream.view.contains("OLD")),
+            new: new.filter(|_| stream.view.contains("NEW") || may_become_old),
             is_expiry: matches!(self.change, Change::Expire),
         };
         serde_json::to_vec(&record).map_err(Error::internal)

@@ -71,6 +71,20 @@ def test_latest_iterator_has_only_later_writes_with_any_limit(eu, streams, open_
     assert reader.new_images() == later
 
 
+def test_item_can_have_the_name_that_the_json_parser_reserves(eu, streams, open_table, key):
+    name = "$serde_json::private::RawValue"
+    reader = StreamReader(eu, streams, open_table, start="LATEST")
+    stored = key | item(**{name: "1", "map": {name: "2"}})
+    eu.put_item(TableName=open_table, Item=stored)
+    condition = {"KeyConditionExpression": "p = :p", "FilterExpression": "attribute_exists(#m)"}
+    names = {"ExpressionAttributeNames": {"#m": "map"}, "ExpressionAttributeValues": {":p": key["p"]}}
+    assert eu.query(TableName=open_table, ConsistentRead=True, **condition, **names)["Items"] == [stored]
+    eu.delete_item(TableName=open_table, Key=key)
+    reader.read_until(lambda: len(reader.records) == 2)
+    assert reader.new_images() == [stored, None]
+    assert reader.records[1]["dynamodb"]["OldImage"] == stored
+
+
 def test_native_scan_and_backup_have_only_items(cluster, eu, streams, key, tmp_path):
     table, value, token, secret = create_table(eu, StreamSpecification=STREAM), unique(), unique(), unique()
     reader, kept, deleted = StreamReader(eu, streams, table), key | item(v=value), key | item(r=1)

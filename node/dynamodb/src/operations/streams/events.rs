@@ -1,14 +1,12 @@
 //! The records of one `GetRecords` response.
 
 use serde::Serialize;
-use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use crate::call::{Call, Response};
-use crate::error::{Error, Result};
-use crate::item::size_of_json;
+use crate::error::Result;
 use crate::limits::PAGE_BYTES_MAX;
-use crate::records::Record;
+use crate::records::{Image, Record};
 use crate::table::Stream;
 
 #[derive(Serialize)]
@@ -29,11 +27,11 @@ struct Event<'a> {
 #[serde(rename_all = "PascalCase")]
 struct Change<'a> {
     approximate_creation_date_time: u64,
-    keys: &'a RawValue,
+    keys: &'a Image,
     #[serde(skip_serializing_if = "Option::is_none")]
-    old_image: Option<&'a RawValue>,
+    old_image: Option<&'a Image>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    new_image: Option<&'a RawValue>,
+    new_image: Option<&'a Image>,
     sequence_number: String,
     size_bytes: usize,
     stream_view_type: &'a str,
@@ -91,14 +89,14 @@ impl<'a> Events<'a> {
         written_ms: u64,
     ) -> Result<()> {
         let view = &self.stream.view;
-        let old_image = record.old.as_deref().filter(|_| view.contains("OLD"));
-        let new_image = record.new.as_deref().filter(|_| view.contains("NEW"));
+        let old_image = record.old.as_ref().filter(|_| view.contains("OLD"));
+        let new_image = record.new.as_ref().filter(|_| view.contains("NEW"));
         let mut size_bytes = 0;
-        for image in [old_image, new_image, Some(&*record.keys)]
+        for image in [old_image, new_image, Some(&record.keys)]
             .into_iter()
             .flatten()
         {
-            size_bytes += size_of_json(image.get()).map_err(|it| Error::internal(it.message))?;
+            size_bytes += image.size()?;
         }
         let (dates, before) = (self.call.service.node.dates(), self.response.bytes());
         self.response.push(&Event {

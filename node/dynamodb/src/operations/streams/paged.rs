@@ -460,12 +460,14 @@ mod tests {
     use serde_json::value::to_raw_value;
 
     use super::*;
+    use crate::records::Image;
 
     fn record(event: &'static str, old: Option<u64>, new: Option<u64>) -> Record {
-        let image = |number: u64| to_raw_value(&json!({"n": {"N": number.to_string()}})).unwrap();
+        let raw = |json| Image::Json(to_raw_value(&json).unwrap());
+        let image = |number: u64| raw(json!({"n": {"N": number.to_string()}}));
         Record {
             event: event.into(),
-            keys: to_raw_value(&json!({})).unwrap(),
+            keys: raw(json!({})),
             old: old.map(image),
             new: new.map(image),
             is_expiry: false,
