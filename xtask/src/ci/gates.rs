@@ -12,7 +12,7 @@ use super::rotation::Rotation;
 use super::{debian_package, earlier_release};
 use crate::test_build::{self, CORE_MUTANTS, binary, target};
 use crate::{documented, tidy};
-use GateAction::{Call, Cargo, Harness, Script};
+use GateAction::{Call, Cargo, Harness, Script, Search};
 use Lane::{Build, Idle, IdleBuilds, Programs, Release, Tests};
 
 /// Where `cargo xtask ci` runs a gate. The gates of one lane run in sequence, and the lanes run concurrently.
@@ -58,6 +58,8 @@ enum GateAction {
     Cargo(&'static [&'static str]),
     /// `hansa-jepsen` from the `build` gate, which is optimized and has assertions enabled.
     Harness(&'static [&'static str]),
+    /// `hansa-sim` with mutants, in the profile `search`. Its build takes less time than it saves in a long run.
+    Search(&'static [&'static str]),
     /// A script of the repository, with these arguments.
     Script(&'static str, &'static [&'static str]),
     /// A function that returns whether the gate passed.
@@ -112,7 +114,7 @@ pub(super) const GATES: &[Gate] = &[
     ),
     gate("typescript", Programs, Call(typescript)).after("sink-build"),
     gate("sink", Tests, Call(sink)).after("sink-build"),
-    gate("new-seeds", Release, Harness(NEW_SEEDS)),
+    gate("new-seeds", Release, Search(NEW_SEEDS)),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("restores", Release, Call(restores)),
@@ -126,7 +128,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
-    gate("mutants", Release, Call(mutants)),
+    gate("mutants", Release, Search(&["mutants"])),
     gate("node-mutants", Release, Call(node_mutants)),
     gate("alarms", Release, Call(alarms)),
 ];
@@ -259,6 +261,14 @@ const SINK_WITHOUT_DELTA: &[&str] = &[
 ];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
+const RUN_SIMULATOR: &[&str] = &[
+    "run",
+    "--profile=search",
+    "--package=hansa-jepsen-sim",
+    "--features=mutants",
+    "--locked",
+    "--",
+];
 const NEW_SEEDS: &[&str] = &["search", "--seeds", "500"];
 
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
@@ -391,6 +401,7 @@ impl Gate {
         match self.action {
             Cargo(arguments) => succeeds(cargo(root).args(arguments)),
             Harness(arguments) => succeeds(harness(root).args(arguments)),
+            Search(arguments) => succeeds(cargo(root).args(RUN_SIMULATOR).args(arguments)),
             Script(path, arguments) => script(root, path, arguments),
             Call(function) => function(root, scope),
         }
@@ -722,11 +733,6 @@ fn matrix(root: &Path, scope: Scope) -> anyhow::Result<bool> {
         command.arg("--part").arg(rotation.part(MATRIX_PARTS));
     }
     succeeds(&mut command)
-}
-
-/// Searches for the core's mutants with the models and the simulator.
-fn mutants(root: &Path, _: Scope) -> anyhow::Result<bool> {
-    Ok(build_all_mutants(root)? && succeeds(harness(root).arg("mutants"))?)
 }
 
 /// Searches for the node's mutants, and for some of the core's mutants, on real processes.
