@@ -2,10 +2,10 @@
 //!
 //! - An index query or a strong scan continues in the steps of unrelated events: after a wait for a session or a staleness bound, after a
 //!   part has failed, and with each further group of strong reads. A listing's own request, the messages about its range and index passes
-//!   are not such events, so their steps are always checked.
+//!   are not such events, so their steps are checked. The exception is a report in a round that has an obstacle, which can fail a part.
 //! - The end of a scan's page depends on the rows that have expired, and only the step knows the time at which it evaluates expiry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use crate::sim::world::PATIENCE_US;
 pub(super) struct Listings {
     /// For each keyspace, a time after the deadlines of its index queries and strong scans. A part can outlive the reply to its query.
     open_until: BTreeMap<KeyspaceId, Duration>,
+    /// The rounds in which a voter has reported an obstacle.
+    obstructed_rounds: BTreeSet<u64>,
     /// Whether the current step may continue such a request.
     may_continue: bool,
     /// The range of the scan that the current step starts.
@@ -46,7 +48,13 @@ impl Listings {
         match message {
             Message::Relayed(envelope) => self.begin_message(now, &envelope.message),
             Message::Forward { request, .. } => self.begin_request(now, request),
-            Message::ReadRange(_) | Message::RangeReport(_) => self.may_continue = false,
+            Message::ReadRange(_) => self.may_continue = false,
+            Message::RangeReport(report) => {
+                if report.obstacle.is_some() {
+                    self.obstructed_rounds.insert(report.round);
+                }
+                self.may_continue = self.obstructed_rounds.contains(&report.round);
+            }
             _ => {}
         }
     }
