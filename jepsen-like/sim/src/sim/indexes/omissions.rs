@@ -13,6 +13,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
+use hansa_consistency::request::Receipt;
 use hansa_consistency::unstable::Reply;
 
 use super::Indexes;
@@ -62,24 +63,28 @@ impl Indexes {
         reply: &Reply,
     ) {
         let (history, oracle) = (&self.history, &self.oracle);
-        let server = reply.receipt.forwarded_to.unwrap_or(call.node);
         let is_intact = history.losses_us.is_empty() && history.abandoned_us.is_none();
-        let Some(node) = world.nodes.get(&server).filter(|_| is_intact) else {
+        // During rebalancing, a node can have left a shard since it stored the value.
+        if !is_intact || world.profile.move_us != 0 {
             return;
-        };
+        }
+        let servers = possible_servers(call, query, &reply.receipt);
         let is_checked = |row: &&Row| {
-            page.rows.iter().all(|it| it.row != **row)
-                && !history.collected_us.contains_key(row)
-                // A page can have parts from other nodes, and a node can have left the shard.
-                && world.profile.move_us == 0
+            page.rows.iter().all(|it| it.row != **row) && !history.collected_us.contains_key(row)
         };
         for row in oracle.rows.iter().filter(is_checked) {
-            let belongs = |it: &&StoredValue| {
-                let position = query.position(oracle, row, &it.value, page.next.as_ref());
-                it.life == node.life && it.at_us < call.start_us && position.is_some()
+            let hidden_at = |server: &NodeId| {
+                let life = world.nodes.get(server)?.life;
+                let belongs = |it: &&StoredValue| {
+                    let position = query.position(oracle, row, &it.value, page.next.as_ref());
+                    it.life == life && it.at_us < call.start_us && position.is_some()
+                };
+                let stored = self.stored_values.0.get(&(*server, row.clone()))?;
+                stored.iter().rfind(belongs)
             };
-            let stored = self.stored_values.0.get(&(server, row.clone()));
-            let Some(hidden) = stored.and_then(|it| it.iter().rfind(belongs)) else {
+            // The row may have been read on the server that lags the most.
+            let hidden = servers.iter().map(hidden_at);
+            let Some(Some(hidden)) = hidden.min_by_key(|it| it.map(|value| &value.etag)) else {
                 continue;
             };
             self.counts.add(Count::OmissionCovered);
@@ -90,5 +95,13 @@ impl Indexes {
                 ));
             }
         }
+    }
+}
+
+/// The nodes that may have read a row for a page. If a part of an index query was forwarded, the receipt does not name that part's shards.
+fn possible_servers(call: &Call, query: &Query, receipt: &Receipt) -> Vec<NodeId> {
+    match receipt.forwarded_to {
+        Some(_) if query.is_indexed() => receipt.replicas.clone(),
+        server => vec![server.unwrap_or(call.node)],
     }
 }
