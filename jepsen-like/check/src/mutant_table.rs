@@ -82,6 +82,12 @@ impl MutantRow {
         !self.is_left_to_scripts() && self.asked().all(MutantVerdict::escaped)
     }
 
+    /// Whether a run without the mutant has violated a property.
+    #[must_use]
+    pub fn control_failed(&self) -> bool {
+        self.asked().any(|it| !it.control.is_empty())
+    }
+
     fn model_alone(&self) -> bool {
         let caught = |it: &Option<MutantVerdict>| it.as_ref().is_some_and(|it| it.caught);
         caught(&self.model) && !caught(&self.simulator) && !caught(&self.processes)
@@ -107,7 +113,7 @@ impl MutantRow {
     }
 }
 
-/// Prints a summary of the rows. Returns `true` if no mutant escaped.
+/// Prints a summary of the rows. Returns `true` if no mutant escaped and no control run failed.
 #[must_use]
 pub fn print_summary(rows: &[MutantRow]) -> bool {
     print_checkers(rows);
@@ -116,8 +122,10 @@ pub fn print_summary(rows: &[MutantRow]) -> bool {
         names.map(|row| row.rule.as_str()).collect::<Vec<_>>()
     };
     let escaped = named(MutantRow::escaped);
+    let failed = named(MutantRow::control_failed);
     for (what, names) in [
         ("escaped", &escaped),
+        ("violation without the mutant", &failed),
         ("noticed by the model only", &named(MutantRow::model_alone)),
     ] {
         if !names.is_empty() {
@@ -127,7 +135,7 @@ pub fn print_summary(rows: &[MutantRow]) -> bool {
     let caught = rows.iter().filter(|row| row.asked().any(|it| it.caught));
     let asked = rows.iter().filter(|row| !row.is_left_to_scripts());
     println!("caught {} of {}", caught.count(), asked.count());
-    escaped.is_empty()
+    escaped.is_empty() && failed.is_empty()
 }
 
 /// Prints the number of mutants that each checker detected first, in the simulator or on real processes, and the most

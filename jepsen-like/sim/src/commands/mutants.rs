@@ -38,7 +38,7 @@ fn names(candidates: &[Candidate]) -> String {
 }
 
 /// Tests each mutant with the simulator and with the model that covers it, if any. Prints the table of results and
-/// writes it to `json`. Returns `true` if every mutant was detected at least once.
+/// writes it to `json`. Returns `true` if every mutant was detected at least once, and no run failed without its mutant.
 ///
 /// # Errors
 /// Fails if no mutant's name contains `only`, or the table cannot be written.
@@ -99,7 +99,7 @@ fn search_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
     let found = candidate.catch(budget);
     let seconds = begun.elapsed().as_secs_f64();
     match found {
-        Some(found) => MutantVerdict {
+        Ok(Some(found)) => MutantVerdict {
             caught: true,
             runs: found.after,
             checker: Some(found.by),
@@ -110,7 +110,7 @@ fn search_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
             equivalent: None,
             control: Vec::new(),
         },
-        None => MutantVerdict {
+        Ok(None) | Err(_) => MutantVerdict {
             caught: false,
             runs: budget,
             checker: None,
@@ -119,7 +119,7 @@ fn search_simulator(candidate: &Candidate, budget: u64) -> MutantVerdict {
             seconds,
             not_here: None,
             equivalent: None,
-            control: Vec::new(),
+            control: Vec::from_iter(found.err()),
         },
     }
 }

@@ -161,10 +161,9 @@ impl Candidate {
 
     /// Runs seeds until a checker detects the mutant. Returns `None` if the budget is exhausted.
     ///
-    /// A detection counts only if the same seed, shape and setting pass without the mutant. A seed that does not is printed, because
-    /// it shows a fault in the core or in a checker.
-    #[must_use]
-    pub fn catch(&self, budget: u64) -> Option<Caught> {
+    /// # Errors
+    /// Fails if the same seed, shape and setting also violate a property without the mutant, which shows a fault in the core or in a checker.
+    pub fn catch(&self, budget: u64) -> Result<Option<Caught>, String> {
         let broken = self.clone();
         let runs = in_parallel(1, budget, move |seed| broken.run(seed, None));
         for run in runs {
@@ -176,18 +175,18 @@ impl Candidate {
             let mut also: Vec<String> = properties.filter(|other| *other != by).collect();
             also.dedup();
             let control = self.run_under(Rules::default(), seed, None, |_| {}).0;
-            let Some((property, what)) = control.violations.first() else {
-                return Some(Caught {
-                    after: seed,
-                    seed,
-                    by,
-                    also,
-                });
-            };
-            let (name, what) = (&self.name, what.lines().next().unwrap_or_default());
-            eprintln!("seed {seed} of {name} violates {property} without the mutant: {what}");
+            if let Some((property, what)) = control.violations.first() {
+                let what = what.lines().next().unwrap_or_default();
+                return Err(format!("seed {seed} violates {property}: {what}"));
+            }
+            return Ok(Some(Caught {
+                after: seed,
+                seed,
+                by,
+                also,
+            }));
         }
-        None
+        Ok(None)
     }
 }
 

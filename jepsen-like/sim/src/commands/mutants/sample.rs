@@ -16,7 +16,7 @@ use crate::sim::mutants::Candidate;
 use crate::sim::quiet_panics;
 
 /// Searches for each mutant of the part with its model, or else in at most `budget` simulated runs. Returns `true` unless
-/// a model missed a mutant.
+/// a model missed a mutant, or a run violated a property without one.
 pub(crate) fn run(part: Part, budget: u64, json: Option<File>) -> anyhow::Result<bool> {
     quiet_panics();
     let all = candidates();
@@ -36,7 +36,9 @@ pub(crate) fn run(part: Part, budget: u64, json: Option<File>) -> anyhow::Result
             println!("escaped: {rule}");
             passed = false;
         }
-        if row.simulator.as_ref().is_some_and(|it| !it.caught) {
+        if row.control_failed() {
+            passed = false;
+        } else if row.simulator.as_ref().is_some_and(|it| !it.caught) {
             println!(
                 "not run: the full search for the mutant {rule}, which {budget} runs did not detect: {} mutants --only {rule}",
                 invocation()

@@ -35,7 +35,10 @@ fn a_promise_that_a_restart_loses_shows_on_the_wire() {
 
 #[test]
 fn a_vote_that_the_sequence_file_does_not_cover_is_detected() {
-    let caught = Candidate::of(Mutant::VoteBeforeSequence).catch(2).unwrap();
+    let caught = Candidate::of(Mutant::VoteBeforeSequence)
+        .catch(2)
+        .unwrap()
+        .unwrap();
     let mut properties = caught.also.iter().chain([&caught.by]);
     assert!(properties.any(|it| it == "early_messages"), "{caught:?}");
 }
@@ -103,7 +106,10 @@ fn selected_core_mutants_are_detected_within_60_runs() {
         Mutant::GroupSharesDot,
         Mutant::LostKeyspaceServed,
     ] {
-        assert!(Candidate::of(mutant).catch(60).is_some(), "{mutant:?}");
+        assert!(
+            Candidate::of(mutant).catch(60).unwrap().is_some(),
+            "{mutant:?}"
+        );
     }
 }
 
@@ -128,9 +134,17 @@ fn replies_with_wrong_receipts_or_tokens_violate_their_rule() {
 }
 
 #[test]
+fn a_page_with_parts_from_several_nodes_may_omit_a_row_that_only_one_of_them_has() {
+    let candidate = Candidate::of(Mutant::ForgottenRowKeepsEntry);
+    let (run, _) = candidate.run_under(Rules::default(), 43, None, |_| {});
+    assert_eq!(run.violations, []);
+}
+
+#[test]
 fn progress_alone_detects_a_mutant_that_forwards_only_within_its_region() {
     let caught = Candidate::of(Mutant::ForwardedOnlyWithinRegion)
         .catch(1)
+        .unwrap()
         .unwrap();
     assert!(
         caught.by == "progress" && caught.also.is_empty(),
