@@ -7,7 +7,6 @@ use std::time::SystemTime;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hansa_client::{Bytes, Change, ChangeKind, Value};
-use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 use uuid::Uuid;
 
@@ -27,7 +26,7 @@ pub(crate) enum Payload {
 impl Payload {
     /// Returns `None` for a delete, an expiration, a withheld value, and a row without a value, such as a set element or a flag.
     pub(crate) fn of(change: &Change) -> Option<Payload> {
-        let json = |it: Json| Some(Payload::of_bytes(it.to_string().into()));
+        let json = |it: Json| Some(Payload::Json(it.to_string().into()));
         match &change.value {
             _ if !change.registers.is_empty() => {
                 let registers = change.registers.iter();
@@ -45,11 +44,9 @@ impl Payload {
     }
 
     /// The bytes count as JSON only if a strict parser accepts all of them. One deeply nested value must not make the receiver
-    /// reject its whole batch. A webhook embeds the JSON as a `RawValue`, which rejects one reserved member name.
+    /// reject its whole batch.
     fn of_bytes(bytes: Bytes) -> Payload {
-        if serde_json::from_slice::<Json>(&bytes).is_ok()
-            && serde_json::from_slice::<&RawValue>(&bytes).is_ok()
-        {
+        if serde_json::from_slice::<Json>(&bytes).is_ok() {
             Payload::Json(bytes)
         } else if str::from_utf8(&bytes).is_ok() {
             Payload::Text(bytes)
@@ -237,8 +234,7 @@ mod tests {
     #[test]
     fn values_that_a_parser_may_reject_are_not_sent_as_json() {
         let deep = "[".repeat(500) + &"]".repeat(500);
-        let reserved = r#"{"$serde_json::private::RawValue":"1"}"#;
-        for text in ["", "{} {}", "1e999", r#""\ud800""#, &deep, reserved] {
+        for text in ["", "{} {}", "1e999", r#""\ud800""#, &deep] {
             let data = Payload::of_bytes(text.to_owned().into());
             assert!(matches!(data, Payload::Text(_)), "{text}");
         }

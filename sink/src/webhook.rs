@@ -298,7 +298,7 @@ impl Webhook {
 
     fn body(&self, changes: &[&Change], restore: Option<Restore>) -> serde_json::Result<Vec<u8>> {
         let events = changes.iter().map(|it| self.event(it, restore));
-        let events = events.collect::<serde_json::Result<Vec<Event>>>()?;
+        let events: Vec<Event> = events.collect();
         match (self.mode, &events[..]) {
             (Mode::Batched, _) => serde_json::to_vec(&events),
             (Mode::Structured, [event]) => serde_json::to_vec(event),
@@ -324,14 +324,21 @@ impl Webhook {
             .body(body)
     }
 
-    fn event(&self, change: &Change, restore: Option<Restore>) -> serde_json::Result<Event> {
+    fn event(&self, change: &Change, restore: Option<Restore>) -> Event {
         let attributes = event::attributes(&self.source.keyspace, change, restore);
         let mut members = BTreeMap::from_iter(attributes);
         let mut json = None;
-        if let Some(data) = Payload::of(change) {
+        if let Some(mut data) = Payload::of(change) {
+            if let Payload::Json(bytes) = &data {
+                json = serde_json::from_slice(bytes).ok();
+                // A `RawValue` cannot hold an object whose first name is `$serde_json::private::RawValue`.
+                if json.is_none() {
+                    data = Payload::Text(bytes.clone());
+                }
+            }
             members.insert("datacontenttype", data.media_type().into());
             match data {
-                Payload::Json(bytes) => json = Some(serde_json::from_slice(&bytes)?),
+                Payload::Json(_) => {}
                 Payload::Text(bytes) => {
                     members.insert("data", String::from_utf8_lossy(&bytes).into());
                 }
@@ -340,6 +347,6 @@ impl Webhook {
                 }
             }
         }
-        Ok(Event { members, json })
+        Event { members, json }
     }
 }

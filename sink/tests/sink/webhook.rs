@@ -392,6 +392,14 @@ async fn any_bytes_survive_and_ids_are_the_same_in_each_region() {
             .any(|it| it.body.contains(large))
     );
 
+    let reserved = r#"{"$serde_json::private::RawValue":"1"}"#;
+    world.put("any/reserved", reserved).await;
+    let text = find("/any", "subject", json!("any/reserved")).await;
+    assert_eq!(
+        [&text["data"], &text["datacontenttype"]],
+        [reserved, "text/plain; charset=utf-8"]
+    );
+
     let mut ids = BTreeSet::new();
     for total in 1..=3 {
         client.increment("counters", "n/1", 1).await.unwrap();
