@@ -78,6 +78,7 @@ pub(crate) fn unpack(value: &[u8]) -> Result<Vec<Record>> {
     } else {
         &inflated
     };
+    // The second parse serves the rare records that need `Image::Tree`. It also reports the error of a damaged record.
     parse(json, Image::Json).or_else(|_| parse(json, Image::Tree))
 }
 
