@@ -298,7 +298,7 @@ rules! {
     /// An unanswered request for missing entries is never retried.
     PullNotRepeated: Simulator;
     /// A node continues its log although it is not sure where the log ended.
-    LogResumedInDoubt: Simulator;
+    LogResumedInDoubt: Script("an_unconfirmed_store_writes_to_a_new_log");
     /// After a crash, a replica forgets which writers it has fenced.
     FenceNotDurable: Script("a_roster_promise_survives_a_restart");
     /// A node that closes a replica ends that replica's logs at the local copy instead of at the longest copy in a majority.
@@ -322,7 +322,7 @@ rules! {
     /// An acceptor reports a promise for the proposer's next ballot without recording it.
     AlongNotPromised: Model;
     /// After a shard transfer, a replica adopts the log positions of the last page instead of the lowest positions of all pages.
-    SnapshotEndsLate: Simulator;
+    SnapshotEndsLate: Script("a_write_to_a_copied_row_arrives_after_the_copy");
     /// The acceptance of a replica that forwards a value within its region also counts for all replicas that it forwards to.
     RelayCountsForAll: Simulator;
     /// A node that lost its votes resumes voting without recovering them.
