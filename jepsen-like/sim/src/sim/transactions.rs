@@ -117,6 +117,8 @@ pub(crate) enum ClientEvent {
     Timeout(CallId),
     /// The actors of the creation of a unique index take their turns.
     Tick,
+    /// A narrow region has died, so the network stops losing messages.
+    EndMessageLoss,
     /// The rows that a lost region does not store must be free.
     CheckFreeRows,
 }
@@ -153,6 +155,7 @@ impl World {
             self.schedule(start_us, Scheduled::Client(ClientEvent::Act(client)));
         }
         if let Some(lost_us) = settings.narrow_lost_us {
+            self.schedule(lost_us, Scheduled::Client(ClientEvent::EndMessageLoss));
             let check = Scheduled::Client(ClientEvent::CheckFreeRows);
             self.schedule(lost_us + lost_region::FREE_WITHIN_US, check);
         }
@@ -208,6 +211,7 @@ impl World {
                 }
             }
             ClientEvent::Timeout(call) => it.retry(world, call, "no reply"),
+            ClientEvent::EndMessageLoss => lost_region::end_message_loss(world),
             ClientEvent::CheckFreeRows => it.check_free_rows(world),
         });
     }

@@ -7,6 +7,7 @@ use super::Transactions;
 use super::end::stored_intent;
 use super::report::Count;
 use crate::sim::focus::Setup;
+use crate::sim::network::Weather;
 use crate::sim::outages::{self, HEALS_AFTER_US, Outage};
 use crate::sim::profile::{Faults, Profile};
 use crate::sim::world::World;
@@ -40,6 +41,14 @@ pub(in crate::sim) fn setup_lost_region(mut profile: Profile, random: &mut Rando
         settings.faults.stall = 0;
     }
     setup
+}
+
+/// Without a spare voter, each lost message costs a timeout, which doubles. A few losses on one row would use up [`FREE_WITHIN_US`].
+pub(super) fn end_message_loss(world: &mut World) {
+    world.network.set_weather(Weather {
+        loss: 0,
+        ..world.profile.weather
+    });
 }
 
 impl Transactions {
