@@ -9,6 +9,7 @@ mod debian_package;
 mod earlier_release;
 mod gates;
 mod lanes;
+mod new_seeds;
 mod report;
 mod results;
 mod rotation;

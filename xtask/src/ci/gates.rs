@@ -3,16 +3,16 @@
 //! To add a gate, add a [`Gate`] to [`GATES`]. A gate may write only to the target directory and to temporary directories.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
 use anyhow::{Context, ensure};
 
 use super::rotation::Rotation;
-use super::{debian_package, earlier_release};
+use super::{debian_package, earlier_release, new_seeds};
 use crate::test_build::{self, CORE_MUTANTS, binary, target};
 use crate::{documented, tidy};
-use GateAction::{Call, Cargo, Harness, Script, Search};
+use GateAction::{Call, Cargo, Harness, Script};
 use Lane::{Build, Idle, IdleBuilds, Programs, Release, Tests};
 
 /// Where `cargo xtask ci` runs a gate. The gates of one lane run in sequence, and the lanes run concurrently.
@@ -58,8 +58,6 @@ enum GateAction {
     Cargo(&'static [&'static str]),
     /// `hansa-jepsen` from the `build` gate, which is optimized and has assertions enabled.
     Harness(&'static [&'static str]),
-    /// `hansa-sim` with mutants, in the profile `search`. Its build takes less time than it saves in a long run.
-    Search(&'static [&'static str]),
     /// A script of the repository, with these arguments.
     Script(&'static str, &'static [&'static str]),
     /// A function that returns whether the gate passed.
@@ -114,7 +112,7 @@ pub(super) const GATES: &[Gate] = &[
     ),
     gate("typescript", Programs, Call(typescript)).after("sink-build"),
     gate("sink", Tests, Call(sink)).after("sink-build"),
-    gate("new-seeds", Release, Search(NEW_SEEDS)),
+    gate("new-seeds", Release, Call(search_new_seeds)),
     gate("documented", Release, Call(documented_commands)),
     gate("damage-sweep", Release, Call(damage_sweep)),
     gate("restores", Release, Call(restores)),
@@ -128,7 +126,7 @@ pub(super) const GATES: &[Gate] = &[
     gate("packages", Programs, Call(packages)).after("sink-build"),
     gate("sink-small", Release, Cargo(SINK_WITHOUT_DELTA)),
     gate("test-mutants", Release, Cargo(TEST_MUTANTS)),
-    gate("mutants", Release, Search(&["mutants"])),
+    gate("mutants", Release, Call(search_mutants)),
     gate("node-mutants", Release, Call(node_mutants)),
     gate("alarms", Release, Call(alarms)),
 ];
@@ -261,15 +259,13 @@ const SINK_WITHOUT_DELTA: &[&str] = &[
 ];
 const FMT: &[&str] = &["fmt", "--all", "--", "--check"];
 
-const RUN_SIMULATOR: &[&str] = &[
-    "run",
+const BUILD_SIMULATOR: &[&str] = &[
+    "build",
     "--profile=search",
     "--package=hansa-jepsen-sim",
     "--features=mutants",
     "--locked",
-    "--",
 ];
-const NEW_SEEDS: &[&str] = &["search", "--seeds", "500"];
 
 const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 
@@ -401,7 +397,6 @@ impl Gate {
         match self.action {
             Cargo(arguments) => succeeds(cargo(root).args(arguments)),
             Harness(arguments) => succeeds(harness(root).args(arguments)),
-            Search(arguments) => succeeds(cargo(root).args(RUN_SIMULATOR).args(arguments)),
             Script(path, arguments) => script(root, path, arguments),
             Call(function) => function(root, scope),
         }
@@ -683,6 +678,21 @@ fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     Ok(succeeds(harness(root).args(["sim", "--seeds", seeds]))?
         && succeeds(harness(root).args(moving))?
         && succeeds(harness(root).args(["search", "--failed"]))?)
+}
+
+fn search_new_seeds(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    new_seeds::search(root, &build_simulator(root)?)
+}
+
+fn search_mutants(root: &Path, _: Scope) -> anyhow::Result<bool> {
+    succeeds(Command::new(build_simulator(root)?).arg("mutants"))
+}
+
+/// Builds `hansa-sim` with mutants, in the profile `search`, and returns its path. The build takes less time than it saves in a long run.
+fn build_simulator(root: &Path) -> anyhow::Result<PathBuf> {
+    let is_built = succeeds(cargo(root).args(BUILD_SIMULATOR))?;
+    ensure!(is_built, "cannot build hansa-sim");
+    Ok(target(root).join("search/hansa-sim"))
 }
 
 fn model(root: &Path, scope: Scope) -> anyhow::Result<bool> {
