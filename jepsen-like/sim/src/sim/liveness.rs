@@ -107,8 +107,9 @@ fn withdraw_remainders(world: &mut World, finals: &[Record], mut process: u64) -
         let mut record = Record::invoked(process, Op::Stock, key, Level::Eventual, now_ns);
         record.value = Some(value);
         world.send_final_read(record, request, status.node);
+        // Some runs retain only two entries for a replica that lags. A burst would then make it copy the shard, one row per round trip.
+        wait(world);
     }
-    wait(world);
     let taken = world.history.records[before..].iter();
     let refused = taken.filter(|it| it.status != Status::Ok);
     refused
