@@ -38,7 +38,7 @@ impl WriteOrder {
             };
             let (writer, written) = (writer_of(&stamp), clock_of(&stamp));
             let key = (change.row.clone(), writer);
-            let is_awaited = |region| from.times.get(region).ms() + AWAY_MS > latest_ms;
+            let is_awaited = |region| from.times.lowest(region).ms() + AWAY_MS > latest_ms;
             if self.0.get(&key).is_some_and(|newest| *newest > written) {
                 wrong.push(format!("R17: {change:?} comes after a later write"));
             } else if topology.region_of(writer).is_some_and(is_awaited) {
