@@ -25,6 +25,7 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_consistency::key::NodeId;
+use hansa_consistency::replica::BatchSizes;
 use hansa_consistency::unstable::transaction::Call;
 use hansa_consistency::unstable::{Event, Reason, Refusal, Reply};
 
@@ -219,8 +220,13 @@ impl World {
             self.progress.rivalries.remove(&id),
             &self.invariants.transactions,
         );
-        let is_explained =
-            |it: &Refusal| rivalry.as_ref().is_some_and(|own| own.explains(it, ledger));
+        // With room for only a few requests, a node rejects most of the load, so all attempts of a cell can fail by chance.
+        let sheds_load =
+            self.sizes().batches.caps.open_requests < BatchSizes::default().caps.open_requests;
+        let is_explained = |it: &Refusal| {
+            (sheds_load && it.reason == Reason::Overloaded)
+                || rivalry.as_ref().is_some_and(|own| own.explains(it, ledger))
+        };
         let error = error.filter(|it| !is_explained(it));
         self.progress.end(id, error, self.now_us);
     }
