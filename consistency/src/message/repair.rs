@@ -33,7 +33,7 @@ pub enum Repair {
         urgent: bool,
     },
     /// From the follower: postpones the comparison, because entries are in flight or too many comparisons are running. From the
-    /// leader: ends a comparison in which the follower has no rows to send.
+    /// leader: ends a comparison in which the follower has no rows to send, or whose sweep has started again.
     Later {
         /// The number of the comparison.
         number: u64,

@@ -197,6 +197,13 @@ impl Repairs {
     fn repaired_rows(&self) -> u64 {
         self.pairs.values().map(|it| it.mended).sum()
     }
+
+    /// Drops a comparison that another replica leads, and its scan.
+    fn stop_following(&mut self, leader: NodeId, number: u64) {
+        if let Some(ended) = self.answered.remove(&(leader, number)) {
+            self.passes.retain(|it| it.led || it.name != ended.name);
+        }
+    }
 }
 
 impl Maintenance {
@@ -212,6 +219,10 @@ impl Maintenance {
 impl Replica {
     /// Handles an operator's request to compare all shards with all peers now. With `mend`, differing rows are also repaired.
     pub(crate) fn on_repair_wanted(&mut self, step: &mut Step<'_>, mend: bool) {
+        // The followers would keep the comparisons of the previous sweep for minutes, and have no room for the new ones.
+        for (number, led) in std::mem::take(&mut self.maintenance.repairs.led) {
+            self.send_repair_message(step, led.name.with, Repair::Later { number });
+        }
         self.begin_sweep(step.now.monotonic, mend, true);
         self.start_comparisons(step);
     }
@@ -768,7 +779,7 @@ impl Replica {
                 if self.led_comparison(from, number).is_some() {
                     self.abandon_comparison(step.now.monotonic, number);
                 } else {
-                    self.maintenance.repairs.answered.remove(&(from, number));
+                    self.maintenance.repairs.stop_following(from, number);
                 }
             }
             Repair::Symbols {
@@ -843,13 +854,8 @@ impl Replica {
         if !(near && room && self.may_compare(&shards)) {
             return self.send_repair_message(step, with, Repair::Later { number });
         }
-        if let Some(before) = self.maintenance.repairs.answered.remove(&(with, number)) {
-            // A comparison with this number exists, so the request is a duplicate or the leader has restarted. Drop the earlier scan.
-            self.maintenance
-                .repairs
-                .passes
-                .retain(|it| it.led || it.name != before.name);
-        }
+        // If a comparison with this number exists, the request is a duplicate or the leader has restarted.
+        self.maintenance.repairs.stop_following(with, number);
         let pass = Pass::answered(name, &shards, PassTask::sketch(), urgent);
         let answer = FollowerComparison {
             name,

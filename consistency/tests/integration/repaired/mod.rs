@@ -159,3 +159,15 @@ fn a_verification_does_not_count_rows_that_are_being_written() {
     assert_eq!((pair.compared, pair.differing), (pair.shards, 1));
     assert_eq!(Vec::from_iter(pair.rows), [row(1)]);
 }
+
+#[test]
+fn a_repair_that_is_started_many_times_compares_all_shards() {
+    let mut cluster = cluster(0..7000, 3);
+    for _ in 0..40 {
+        cluster.feed(LEADER, Event::Repair { mend: true });
+        cluster.run_until(cluster.now + Duration::from_millis(10));
+    }
+    let pair = repaired(&mut cluster);
+    assert_eq!((pair.compared, pair.differing), (pair.shards, 3));
+    assert!(are_equal(&cluster));
+}
