@@ -25,6 +25,7 @@ use crate::follow::{
     is_restored, is_too_old, may_pass,
 };
 use crate::health::Dependency;
+use crate::json_field;
 
 /// The maximum number of subjects in one window. They need about 100 MB with keys of typical length.
 const SUBJECTS_MAX: usize = 1_000_000;
@@ -330,13 +331,11 @@ impl AlertRule {
         }
         let subject = match (&self.field, &change.value) {
             (None, _) => change.key.partition.clone(),
-            (Some(field), Some(Value::Bytes(value))) => {
-                match serde_json::from_slice::<Json>(value).ok()?.get(field)? {
-                    Json::Null => return None,
-                    Json::String(text) => text.clone().into(),
-                    other => other.to_string().into(),
-                }
-            }
+            (Some(field), Some(Value::Bytes(value))) => match json_field::read(value, field)? {
+                Json::Null => return None,
+                Json::String(text) => text.into(),
+                other => other.to_string().into(),
+            },
             (Some(_), _) => return None,
         };
         // A copy, since a slice would keep the whole reply in memory.

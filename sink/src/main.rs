@@ -65,6 +65,7 @@ mod follow;
 mod health;
 #[cfg(feature = "delta")]
 mod import;
+mod json_field;
 mod kafka;
 #[cfg(feature = "delta")]
 mod lake;

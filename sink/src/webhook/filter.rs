@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 use serde_json::Value as Json;
 
+use crate::json_field;
+
 /// Top-level fields, each with its allowed values.
 pub(crate) struct Filter(Vec<(String, Vec<Json>)>);
 
@@ -29,15 +31,9 @@ impl Filter {
 
     /// An empty filter passes everything. Any other filter passes only JSON objects, so it excludes deletes.
     pub(super) fn passes(&self, value: Option<&[u8]>) -> bool {
-        if self.0.is_empty() {
-            return true;
-        }
-        let Some(value) = value.and_then(|it| serde_json::from_slice::<Json>(it).ok()) else {
-            return false;
-        };
         self.0.iter().all(|(field, wanted)| {
-            let there = value.get(field);
-            there.is_some_and(|there| wanted.iter().any(|it| equals(it, there)))
+            let there = value.and_then(|it| json_field::read(it, field));
+            there.is_some_and(|there| wanted.iter().any(|it| equals(it, &there)))
         })
     }
 }
