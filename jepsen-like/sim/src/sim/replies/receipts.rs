@@ -53,7 +53,12 @@ impl Comparison<'_> {
             return;
         };
         let facts = self.facts;
-        let before_us = self.now_us.saturating_sub(staleness.as_micros() as u64);
+        // A client's index query can read a part long before its reply, if it then waits for other nodes.
+        let read_us = match &self.request.command {
+            Command::QueryIndex(query) if query.shards.is_empty() => self.arrived_us,
+            _ => self.now_us,
+        };
+        let before_us = read_us.saturating_sub(staleness.as_micros() as u64);
         for shard in self.shards_read() {
             // The step may have released the shard after the read.
             let Some(summary) = inspection::shard(self.replica, shard) else {
