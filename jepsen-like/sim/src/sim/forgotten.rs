@@ -4,9 +4,13 @@
 //! non-strong write finds no row and restarts at strong version 0. This module gives such a write the strong version of
 //! the delete, which it would have had just before the collection. A write that was invoked before any replica
 //! collected the tombstone is not changed.
+//!
+//! A replica that still has the tombstone gives its writes that strong version too. They win over every restarted write, whatever the
+//! clocks show, so a restarted write with a later clock value also gets an earlier one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::Row;
@@ -81,6 +85,56 @@ pub fn replace_version(history: &mut History, was: &str, is: &str) {
             && let Ok(changed) = serde_json::from_str(&text.replace(was, is))
         {
             *record = changed;
+        }
+    }
+}
+
+/// For each row, the times at which a replica collected its tombstone, in nanoseconds of run time, and the tombstones' stamps.
+#[derive(Debug, Default)]
+pub(super) struct CollectedStamps(BTreeMap<Row, Vec<(u64, Stamp)>>);
+
+impl CollectedStamps {
+    pub(super) fn note(&mut self, at_ns: u64, tombstones: &[(Row, Stamp)]) {
+        for (row, stamp) in tombstones.iter().filter(|it| it.1.strong_version > 0) {
+            self.0.entry(row.clone()).or_default().push((at_ns, *stamp));
+        }
+    }
+
+    /// Renumbers the restarted writes that have lost to an earlier write on top of the tombstone. It must run before [`Forgotten`] does,
+    /// which would make them win. Each version comes with the time of its first entry, in nanoseconds.
+    pub(super) fn renumber_losers<'a>(
+        &self,
+        history: &mut History,
+        logged: impl Iterator<Item = (&'a Row, &'a State, u64)>,
+    ) {
+        let logged = logged.filter(|it| self.0.contains_key(it.0));
+        let writes: Vec<_> = logged
+            .filter_map(|(row, state, at_ns)| Some((row, *state.stamp()?, at_ns)))
+            .collect();
+        let mut losers: BTreeMap<Stamp, BTreeSet<Stamp>> = BTreeMap::new();
+        for (row, restarted, at_ns) in &writes {
+            let collected = self.0[*row].iter().filter(|it| it.0 <= *at_ns);
+            let Some(tombstone) = collected.map(|it| it.1).max().filter(|it| it > restarted) else {
+                continue;
+            };
+            let is_on_top =
+                |it: &Stamp| it.strong_version == tombstone.strong_version && *it > tombstone;
+            let of_row = writes.iter().filter(|it| it.0 == *row).map(|it| it.1);
+            let winner = of_row.filter(is_on_top).min();
+            if let Some(winner) = winner.filter(|it| it.hlc <= restarted.hlc) {
+                losers.entry(winner).or_default().insert(*restarted);
+            }
+        }
+        let etag = |stamp| format!("{:x}", State::register(stamp, None).etag());
+        for (winner, stamps) in losers {
+            for (distance, stamp) in (1..).zip(stamps.into_iter().rev()) {
+                let below_winner = Stamp {
+                    strong_version: winner.strong_version,
+                    hlc: Hlc(winner.hlc.0 - distance),
+                    ..stamp
+                };
+                replace_version(history, &etag(stamp), &etag(below_winner));
+            }
         }
     }
 }
