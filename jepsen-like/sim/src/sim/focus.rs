@@ -340,6 +340,8 @@ fn small_caps(mut profile: Profile, random: &mut Random) -> Setup {
 
 fn differences(mut profile: Profile, random: &mut Random) -> Setup {
     multiply_keys(&mut profile, 3);
+    // Faster clients write so many rows that a scan in small steps takes a minute. A lost message then costs four times as long.
+    profile.think_us = profile.think_us.max(20_000);
     // The merge of the replicas is defined only while no tombstone is collected.
     profile.retention.deleted = Retention::default().deleted;
     profile.faults.astray = 0;
