@@ -67,6 +67,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::replica::{Resolved, Status};
 use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::value::State;
 use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;
 
@@ -469,8 +470,16 @@ impl Readers {
             }
             let reader = &self.all[index];
             self.violations.extend_from_slice(&reader.unexplained);
-            let rows = node.disk.records().into_iter();
-            let rows = rows.filter_map(|(key, it)| Some((Row::from_bytes(key)?, it.state)));
+            let records = node.disk.records();
+            // An idle cluster can still spread the shares of a quota, and a stream delivers that write only once it is resolved.
+            let is_compared = |row: &Row| {
+                records.get(row.as_bytes()).is_none_or(|it| {
+                    !matches!(it.state, State::Quota(_)) || resolved.times.covers(&it.touched)
+                })
+            };
+            let rows = records.iter();
+            let rows =
+                rows.filter_map(|(key, it)| Some((Row::from_bytes(key.clone())?, &it.state)));
             let rows = rows.filter(|it| it.0.shard().keyspace == keyspace && !it.0.is_internal());
             // Skip the rows that expire, because they also expire in the copy.
             let lasting = rows.filter(|it| it.1.is_found(Hlc(u64::MAX)));
@@ -479,7 +488,10 @@ impl Readers {
                 .collect();
             let kept = reader.copy.values().filter(|it| it.expires_at == Hlc::ZERO);
             let kept: BTreeSet<_> = kept.map(|it| (it.row.clone(), it.etag.clone())).collect();
-            if let Some(differs) = shown.symmetric_difference(&kept).next() {
+            if let Some(differs) = shown
+                .symmetric_difference(&kept)
+                .find(|it| is_compared(&it.0))
+            {
                 let (side, cursor) = (kept.contains(differs), &reader.cursor);
                 self.violations.push(format!(
                     "R1: the copy of reader {index} differs in {differs:?}; in the copy: {side}; {cursor:?} {resolved:?}"
