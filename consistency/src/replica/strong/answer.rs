@@ -34,6 +34,11 @@ use crate::replica::strong::claims::is_plain_write;
 use crate::replica::strong::intents::{step_answer, step_of};
 use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
 
+const LOCKED_AFTER_WRITE: &str = "the write was applied in this region, but a transaction locked the key before the other regions \
+    confirmed the write; retry with the same request ID";
+const NO_LONGER_SERVED: &str = "the write was applied in this region, but this node stopped serving the key before the other regions \
+    confirmed the write; retry with the same request ID";
+
 impl Replica {
     /// Answers the local operations in a chosen batch, and logs the value if one of them has changed or read it.
     pub(crate) fn answer_batch(
@@ -209,36 +214,41 @@ impl Replica {
         if self.mutant_skips_entry(&results) {
             return self.answer_without_entry(step, value, results);
         }
-        let logs = self.logs_strong_values(row.shard());
-        let Some(state) = value.state.clone().filter(|_| logs) else {
-            // A row that was never written needs no entry. A new replica that does not serve the shard yet also logs
-            // nothing, and leaves the entry to the voters. It has no clients, and if the rebalancing were rolled back,
-            // no session would wait for an entry in its log.
-            for (id, result) in results {
-                self.finish(step, id, result);
-            }
-            return;
-        };
-        self.store_all_seen(step);
-        if value.has_write_behind_intent() && !self.rules.broken(Mutant::WriteBehindIntentLogged) {
-            // The intent may have been published before this write was made. A strong change stream would then take the write for the later
-            // version (`changes/chosen.rs`). No client can read it from the locked row, and the session tokens cover its own entry through
-            // `value.deps`. The step that removes the intent logs the winner.
+        if !self.logs_strong_values(row.shard()) {
+            // A new replica that does not serve the shard yet leaves the entry to the voters. If the rebalancing were rolled back, no
+            // session would wait for an entry in its log.
+            return self.answer_unlogged(step, results, Reason::NotHere, NO_LONGER_SERVED);
+        }
+        let awaits_regions =
+            |(job, result): &(JobId, _)| self.required_ack_regions(*job, result) > 0;
+        if value.state.is_none() && !results.iter().any(awaits_regions) {
+            // A row that was never written needs no entry. As at the other levels, a touch with `ack_regions` gets an empty entry.
             for (id, result) in results {
                 self.finish(step, id, result);
             }
             return;
         }
-        let hlc = self.entry_time(step, &state);
+        self.store_all_seen(step);
+        if value.has_write_behind_intent() && !self.rules.broken(Mutant::WriteBehindIntentLogged) {
+            // The intent may have been published before this write was made. A strong change stream would then take the write for the later
+            // version (`changes/chosen.rs`). No client can read it from the locked row, and the session tokens cover its own entry through
+            // `value.deps`. The step that removes the intent logs the winner.
+            return self.answer_unlogged(step, results, Reason::Contended, LOCKED_AFTER_WRITE);
+        }
+        let hlc = match &value.state {
+            Some(state) => self.entry_time(step, state),
+            None => self.clock.tick(step.now),
+        };
+        let change = value.state.clone().map(|state| Change {
+            row: row.clone(),
+            state,
+            chosen: ballot,
+        });
         let entry = Entry {
             hlc,
             deps: value.deps.clone(),
             request: None,
-            changes: vec![Change {
-                row: row.clone(),
-                state,
-                chosen: ballot,
-            }],
+            changes: change.into_iter().collect(),
             extension: self
                 .earlier_time(step, row, value, hlc)
                 .map_or_else(Bytes::new, Entry::extension_for),
@@ -246,6 +256,38 @@ impl Replica {
         #[cfg(feature = "mutants")]
         let hlc = self.mutate_token_time(hlc, value);
         self.append_and_answer(step, row, entry, hlc, results);
+    }
+
+    /// Sends the results for a value that this node must not log. Other regions acknowledge only entries, so a write that needs them
+    /// fails with this reason and message.
+    fn answer_unlogged(
+        &mut self,
+        step: &mut Step<'_>,
+        results: Vec<(JobId, Result<Reply, Refusal>)>,
+        reason: Reason,
+        message: &str,
+    ) {
+        for (id, mut result) in results {
+            if self.required_ack_regions(id, &result) > 0 {
+                result = Err(Refusal::maybe_applied(reason, message));
+            }
+            self.finish(step, id, result);
+        }
+    }
+
+    /// The number of other regions that must store a job's write before this result is sent. Only a regional write needs any, because a
+    /// strong write is already stored in a majority of regions.
+    fn required_ack_regions(&self, job: JobId, result: &Result<Reply, Refusal>) -> u8 {
+        let is_regional_write = |it: &&Request| {
+            result.is_ok()
+                && !it.command.is_read()
+                && self.is_regional(it.command.shard())
+                && !self.rules.broken(Mutant::RegionalIgnoresAckRegions)
+        };
+        let request = self.jobs.get(&job).map(|it| &it.request);
+        request
+            .filter(is_regional_write)
+            .map_or(0, |it| it.ack_regions)
     }
 
     /// Appends an entry, and sends the results with `hlc` in their session tokens once the entry is durable.
@@ -269,21 +311,9 @@ impl Replica {
                 if result.is_ok() || !self.rules.broken(Mutant::FailedConditionNotInToken) {
                     context_of(&mut result).add_write(self.own_writer(), hlc);
                 }
-                // A strong write is already stored in a majority of regions.
-                let is_local_write = |it: &&Request| {
-                    result.is_ok()
-                        && !it.command.is_read()
-                        && self.is_regional(row.shard())
-                        && !self.rules.broken(Mutant::RegionalIgnoresAckRegions)
-                };
-                let request = self
-                    .jobs
-                    .get(&job)
-                    .map(|it| &it.request)
-                    .filter(is_local_write);
                 PendingReply {
                     job,
-                    ack_regions: request.map_or(0, |it| it.ack_regions),
+                    ack_regions: self.required_ack_regions(job, &result),
                     result,
                 }
             })
