@@ -219,18 +219,14 @@ impl Maintenance {
 impl Replica {
     /// Handles an operator's request to compare all shards with all peers now. With `mend`, differing rows are also repaired.
     pub(crate) fn on_repair_wanted(&mut self, step: &mut Step<'_>, mend: bool) {
-        // The followers would keep the comparisons of the previous sweep for minutes, and have no room for the new ones.
-        for (number, led) in std::mem::take(&mut self.maintenance.repairs.led) {
-            self.send_repair_message(step, led.name.with, Repair::Later { number });
-        }
-        self.begin_sweep(step.now.monotonic, mend, true);
+        self.begin_sweep(step, mend, true);
         self.start_comparisons(step);
     }
 
     /// Compares all rows after this node has lost data. Only this node sweeps, so it must pass a row from one peer on to the others. The
     /// sweep is therefore repeated until it has repaired no local row.
-    pub(crate) fn begin_sweep_after_loss(&mut self, now: Duration) {
-        self.begin_sweep(now, true, true);
+    pub(crate) fn begin_sweep_after_loss(&mut self, step: &mut Step<'_>) {
+        self.begin_sweep(step, true, true);
         let repairs = &mut self.maintenance.repairs;
         let repaired = repairs.repaired_rows();
         if let Some(sweep) = &mut repairs.sweep {
@@ -238,8 +234,12 @@ impl Replica {
         }
     }
 
-    fn begin_sweep(&mut self, now: Duration, mend: bool, urgent: bool) {
-        let me = self.me.node;
+    fn begin_sweep(&mut self, step: &mut Step<'_>, mend: bool, urgent: bool) {
+        // The followers would keep the comparisons of the previous sweep for minutes, and have no room for the new ones.
+        for (number, led) in std::mem::take(&mut self.maintenance.repairs.led) {
+            self.send_repair_message(step, led.name.with, Repair::Later { number });
+        }
+        let (me, now) = (self.me.node, step.now.monotonic);
         // In each pair of nodes, the one with the lower ID leads. An urgent sweep compares with all peers.
         let with = self.peers.iter().filter(|(node, _)| urgent || **node > me);
         let with: Vec<(NodeId, Vec<ShardId>)> = with
@@ -260,7 +260,6 @@ impl Replica {
             }));
         }
         let repairs = &mut self.maintenance.repairs;
-        repairs.led.clear();
         repairs.passes.retain(|pass| !pass.led);
         repairs.next_at = Some(now + Duration::from_millis(REPAIR_PAUSE_MS));
         repairs.begun += 1;
@@ -353,7 +352,7 @@ impl Replica {
         let pause = Duration::from_millis(REPAIR_PAUSE_MS);
         let due = *self.maintenance.repairs.next_at.get_or_insert(now + pause);
         if due <= now && self.maintenance.repairs.sweep.is_none() {
-            self.begin_sweep(now, true, false);
+            self.begin_sweep(step, true, false);
         }
         self.fetch_damaged(step);
         self.start_comparisons(step);
@@ -372,7 +371,7 @@ impl Replica {
                     let (whole, repaired_before) = (sweep.whole, sweep.repaired_before);
                     let repaired = self.maintenance.repairs.repaired_rows();
                     if repaired_before.is_some_and(|it| it < repaired) {
-                        return self.begin_sweep_after_loss(now);
+                        return self.begin_sweep_after_loss(step);
                     }
                     self.maintenance.repairs.sweep = None;
                     if whole {

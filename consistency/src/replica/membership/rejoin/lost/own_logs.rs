@@ -106,7 +106,7 @@ impl Replica {
         // Compare all rows with the peers now. Before the loss, repair or a copy may have given one peer a row whose log entry only the lost
         // store had. No log would bring that row to the other peers.
         if !self.rules.broken(Mutant::ReadmittedUncompared) {
-            self.begin_sweep_after_loss(step.now.monotonic);
+            self.begin_sweep_after_loss(step);
         }
     }
 
