@@ -1,4 +1,4 @@
-//! Reads one top-level field of a JSON object, for the settings `match` and `by`.
+//! Reads top-level fields of a JSON object, for the settings `match` and `by`.
 //!
 //! Parsing the whole object as a `serde_json::Value` would fail for an unusual value in any other field, such as `1e999`. It would also
 //! replace an object whose first name is `$serde_json::private::RawValue` with the JSON in that member's string.
@@ -10,12 +10,19 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer as _, Serialize};
 use serde_json::{Number, Value as Json};
 
-/// Returns `None` unless the bytes are a JSON object with this field. If the name is repeated, the last value counts.
+/// Returns `None` unless the bytes are a JSON object with this field.
 pub(crate) fn read(bytes: &[u8], name: &str) -> Option<Json> {
+    read_all(bytes, &[name.to_owned()])?.pop()
+}
+
+/// Returns the fields in the order of the names, which must differ. Returns `None` unless the bytes are a JSON object with all of them.
+/// If the object repeats a name, the last value counts.
+pub(crate) fn read_all(bytes: &[u8], names: &[String]) -> Option<Vec<Json>> {
     let mut parser = serde_json::Deserializer::from_str(str::from_utf8(bytes).ok()?);
-    let value = parser.deserialize_map(FieldFinder(name)).ok()??;
+    let values = parser.deserialize_map(FieldFinder(names)).ok()?;
     parser.end().ok()?;
-    serde_json::to_value(value).ok()
+    let to_json = |value: Option<Tree>| serde_json::to_value(value?).ok();
+    values.into_iter().map(to_json).collect()
 }
 
 /// A JSON value in which no member name has a special meaning.
@@ -30,20 +37,20 @@ enum Tree {
     Object(BTreeMap<String, Tree>),
 }
 
-struct FieldFinder<'a>(&'a str);
+struct FieldFinder<'a>(&'a [String]);
 
 impl<'de> Visitor<'de> for FieldFinder<'_> {
-    type Value = Option<Tree>;
+    type Value = Vec<Option<Tree>>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Option<Tree>, A::Error> {
-        let mut found = None;
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
+        let mut found: Self::Value = self.0.iter().map(|_| None).collect();
         while let Some(name) = members.next_key::<String>()? {
-            if name == self.0 {
-                found = Some(members.next_value()?);
+            if let Some(at) = self.0.iter().position(|it| *it == name) {
+                found[at] = Some(members.next_value()?);
             } else {
                 members.next_value::<IgnoredAny>()?;
             }

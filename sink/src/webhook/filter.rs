@@ -7,12 +7,16 @@ use serde_json::Value as Json;
 
 use crate::json_field;
 
-/// Top-level fields, each with its allowed values.
-pub(crate) struct Filter(Vec<(String, Vec<Json>)>);
+pub(crate) struct Filter {
+    /// The names of top-level fields.
+    names: Vec<String>,
+    /// The allowed values of each field.
+    allowed: Vec<Vec<Json>>,
+}
 
 impl Filter {
     pub(crate) fn new(fields: &BTreeMap<String, Json>) -> anyhow::Result<Filter> {
-        let mut filter = Vec::new();
+        let mut allowed = Vec::new();
         for (field, wanted) in fields {
             let wanted = match wanted {
                 Json::Array(several) => several.clone(),
@@ -24,17 +28,20 @@ impl Filter {
                 "invalid `match` for {field:?}: use a string, a number or a boolean, or a list of \
                  one or more of them"
             );
-            filter.push((field.clone(), wanted));
+            allowed.push(wanted);
         }
-        Ok(Filter(filter))
+        let names = fields.keys().cloned().collect();
+        Ok(Filter { names, allowed })
     }
 
     /// An empty filter passes everything. Any other filter passes only JSON objects, so it excludes deletes.
     pub(super) fn passes(&self, value: Option<&[u8]>) -> bool {
-        self.0.iter().all(|(field, wanted)| {
-            let there = value.and_then(|it| json_field::read(it, field));
-            there.is_some_and(|there| wanted.iter().any(|it| equals(it, &there)))
-        })
+        let is_allowed =
+            |(there, wanted): (&Json, &Vec<Json>)| wanted.iter().any(|it| equals(it, there));
+        self.names.is_empty()
+            || value
+                .and_then(|it| json_field::read_all(it, &self.names))
+                .is_some_and(|it| it.iter().zip(&self.allowed).all(is_allowed))
     }
 }
 
