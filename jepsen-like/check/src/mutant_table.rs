@@ -41,6 +41,7 @@ impl MutantVerdict {
         let mut text = match (&self.not_here, self.caught) {
             (Some(why), _) => format!("not possible here: {why}"),
             (None, true) => format!("{piece} {runs}, {seconds:.1} s: {checker}"),
+            (None, false) if !self.control.is_empty() => format!("stopped after {seconds:.1} s"),
             (None, false) => format!("NOT in {runs} {piece}s, {seconds:.1} s"),
         };
         if let Some(proof) = &self.equivalent {
