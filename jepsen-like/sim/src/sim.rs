@@ -543,9 +543,7 @@ fn finish_history(world: &mut World, seed: u64) {
         .late
         .excuse(&world.losses, &world.forgotten, &mut world.history);
     let logged = world.replies.weak_versions();
-    world
-        .collected_stamps
-        .renumber_losers(&mut world.history, logged);
+    world.forgotten.renumber_losers(&mut world.history, logged);
     world.forgotten.renumber(&mut world.history);
     let logged = world.replies.weak_versions();
     world.forgotten.renumber_logged(&mut world.history, logged);

@@ -18,7 +18,7 @@ use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::unstable::Effect;
 use hansa_consistency::value::State;
-use hansa_consistency::version::Stamp;
+use hansa_consistency::version::{Ballot, Stamp, Tag};
 use hansa_jepsen_check::history::{History, Record};
 
 use super::clients::is_written_by;
@@ -65,13 +65,13 @@ pub(super) fn stamps_collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<
     deletions.filter_map(register).collect()
 }
 
-/// Returns the registers whose tombstones these writes store as retired, with their strong versions.
-pub(super) fn retired_by(writes: &[Write]) -> Vec<(Row, u32)> {
+/// Returns the registers whose tombstones these writes store as retired, with their stamps.
+pub(super) fn retired_by(writes: &[Write]) -> Vec<(Row, Stamp)> {
     let register = |write: &Write| {
         let row = Row::from_bytes(write.key.clone())?;
         let stored = Stored::from_record(write.value.as_ref()?).ok()?;
-        let version = stored.state.stamp()?.strong_version;
-        stored.retired.then_some((row, version))
+        let stamp = *stored.state.stamp()?;
+        stored.retired.then_some((row, stamp))
     };
     let rows = writes.iter().filter(|it| it.family == Family::Data);
     rows.filter_map(register).collect()
@@ -89,19 +89,50 @@ pub fn replace_version(history: &mut History, was: &str, is: &str) {
     }
 }
 
+fn etag(stamp: Stamp) -> String {
+    format!("{:x}", State::register(stamp, None).etag())
+}
+
 /// For each row, the times at which a replica collected its tombstone, in nanoseconds of run time, and the tombstones' stamps.
 #[derive(Debug, Default)]
-pub(super) struct CollectedStamps(BTreeMap<Row, Vec<(u64, Stamp)>>);
+pub struct Forgotten(BTreeMap<Row, Vec<(u64, Stamp)>>);
 
-impl CollectedStamps {
-    pub(super) fn note(&mut self, at_ns: u64, tombstones: &[(Row, Stamp)]) {
-        for (row, stamp) in tombstones.iter().filter(|it| it.1.strong_version > 0) {
+impl Forgotten {
+    /// Records that a replica has collected the tombstones of these rows, which had these strong versions.
+    pub fn note(&mut self, at_ns: u64, rows: Vec<(Row, u32)>) {
+        for (row, strong_version) in rows {
+            let lowest = Stamp {
+                strong_version,
+                hlc: Hlc(0),
+                tag: Tag::Strong(Ballot::ZERO, 0),
+            };
+            self.note_stamps(at_ns, &[(row, lowest)]);
+        }
+    }
+
+    pub(super) fn note_stamps(&mut self, at_ns: u64, tombstones: &[(Row, Stamp)]) {
+        for (row, stamp) in tombstones {
             self.0.entry(row.clone()).or_default().push((at_ns, *stamp));
         }
     }
 
-    /// Renumbers the restarted writes that have lost to an earlier write on top of the tombstone. It must run before [`Forgotten`] does,
-    /// which would make them win. Each version comes with the time of its first entry, in nanoseconds.
+    fn collections(&self, row: &Row) -> impl Iterator<Item = &(u64, Stamp)> {
+        self.0.get(row).into_iter().flatten()
+    }
+
+    /// Whether no version can have restarted.
+    pub(super) fn is_empty(&self) -> bool {
+        !self.0.keys().any(|it| self.was_collected_since(it, 0))
+    }
+
+    /// The etag of the row's tombstone, if it was recorded at or after a time.
+    pub(super) fn etag_since(&self, row: &Row, since_ns: u64) -> Option<String> {
+        let collected = self.collections(row).filter(|it| it.0 >= since_ns);
+        collected.map(|it| it.1).max().map(etag)
+    }
+
+    /// Renumbers the restarted writes that have lost to an earlier write on top of the tombstone. It must run before the other
+    /// writes are renumbered, which would make them win. Each version comes with the time of its first entry, in nanoseconds.
     pub(super) fn renumber_losers<'a>(
         &self,
         history: &mut History,
@@ -113,7 +144,7 @@ impl CollectedStamps {
             .collect();
         let mut losers: BTreeMap<Stamp, BTreeSet<Stamp>> = BTreeMap::new();
         for (row, restarted, at_ns) in &writes {
-            let collected = self.0[*row].iter().filter(|it| it.0 <= *at_ns);
+            let collected = self.collections(row).filter(|it| it.0 <= *at_ns);
             let Some(tombstone) = collected.map(|it| it.1).max().filter(|it| it > restarted) else {
                 continue;
             };
@@ -125,7 +156,6 @@ impl CollectedStamps {
                 losers.entry(winner).or_default().insert(*restarted);
             }
         }
-        let etag = |stamp| format!("{:x}", State::register(stamp, None).etag());
         for (winner, stamps) in losers {
             for (distance, stamp) in (1..).zip(stamps.into_iter().rev()) {
                 let below_winner = Stamp {
@@ -137,28 +167,13 @@ impl CollectedStamps {
             }
         }
     }
-}
-
-/// For each row, the times at which a replica collected its tombstone, in nanoseconds of run time, and the strong versions.
-#[derive(Debug, Default)]
-pub struct Forgotten(BTreeMap<Row, Vec<(u64, u32)>>);
-
-impl Forgotten {
-    /// Records that a replica has collected the tombstones of these rows.
-    pub fn note(&mut self, at_ns: u64, rows: Vec<(Row, u32)>) {
-        for (row, version) in rows.into_iter().filter(|(_, version)| *version > 0) {
-            self.0.entry(row).or_default().push((at_ns, version));
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
 
     /// Renumbers, throughout the history, the acknowledged writes whose strong version restarted at 0.
     pub fn renumber(&self, history: &mut History) {
-        let writes = history.records.iter();
-        let writes = writes.filter(|it| it.op.is_write() && !self.is_empty());
+        if self.is_empty() {
+            return;
+        }
+        let writes = history.records.iter().filter(|it| it.op.is_write());
         let versions = writes.filter_map(|it| Some((it, it.etag.as_ref()?)));
         let renumbered: Vec<_> = versions.filter_map(|it| self.renumbered(it)).collect();
         for (was, is) in renumbered {
@@ -184,22 +199,14 @@ impl Forgotten {
     /// Returns the highest strong version of a row's tombstones that were collected by `by_ns`, or 0 if there is none.
     #[must_use]
     pub fn version(&self, row: &Row, by_ns: u64) -> u32 {
-        let before = self
-            .0
-            .get(row)
-            .into_iter()
-            .flatten()
-            .filter(|it| it.0 <= by_ns);
-        before.map(|(_, version)| *version).max().unwrap_or(0)
+        let before = self.collections(row).filter(|it| it.0 <= by_ns);
+        before.map(|it| it.1.strong_version).max().unwrap_or(0)
     }
 
-    /// Whether a replica has collected a tombstone of this row at or after a time.
+    /// Whether a replica has collected a tombstone of this row with a strong version above 0, at or after a time.
     pub(super) fn was_collected_since(&self, row: &Row, since_ns: u64) -> bool {
-        self.0
-            .get(row)
-            .into_iter()
-            .flatten()
-            .any(|it| it.0 >= since_ns)
+        self.collections(row)
+            .any(|it| it.0 >= since_ns && it.1.strong_version > 0)
     }
 
     /// Returns the old and the new version of a write that must be renumbered.

@@ -39,7 +39,7 @@ use hansa_jepsen_check::workload::Generator;
 use super::clients::{self, Asked, Open, Process};
 use super::faults::{self, Faults};
 use super::fences::Fences;
-use super::forgotten::{CollectedStamps, Forgotten};
+use super::forgotten::Forgotten;
 use super::indexes::{self, Indexes};
 use super::invariants::Invariants;
 use super::late_writes::Late;
@@ -162,7 +162,6 @@ pub struct World {
     pub(super) renewals: Renewals,
     /// The tombstones that were collected.
     pub forgotten: Forgotten,
-    pub(super) collected_stamps: CollectedStamps,
     /// The tombstones that replicas have retired, which hides them from reads before their removal.
     pub(super) retired: Forgotten,
     clocks: clocks::ClockMonitor,
@@ -305,7 +304,6 @@ impl World {
             late: Late::default(),
             renewals: Renewals::default(),
             forgotten: Forgotten::default(),
-            collected_stamps: CollectedStamps::default(),
             retired: Forgotten::default(),
             clocks: clocks::ClockMonitor::default(),
             notes: BTreeMap::new(),

@@ -171,6 +171,14 @@ impl World {
         }
     }
 
+    /// The etag that a final read has missed, because the row's tombstone was retired while the read was forwarded. The final reads of
+    /// the other nodes have returned that etag.
+    fn tombstone_retired_during(&self, read: &Record) -> Option<String> {
+        let request = clients::final_request_in(self.shards(), read.key.as_deref()?)?;
+        self.retired
+            .etag_since(request.command.row()?, read.invoke_ns)
+    }
+
     pub(super) fn finish_final(&mut self, mut record: Record, result: &Result<Reply, Refusal>) {
         record.complete_ns = Some(self.now_ns());
         record.status = Status::Fail;
@@ -186,6 +194,9 @@ impl World {
                 };
                 if counts && record.value.is_none() {
                     record.value = Some(Datum::Integer(0));
+                }
+                if record.op == Op::Final && record.value.is_none() && record.etag.is_none() {
+                    record.etag = self.tombstone_retired_during(&record);
                 }
             }
             Err(refusal) => record.error = Some(refusal.reason.name().into()),

@@ -62,10 +62,9 @@ impl World {
             node.check_due_us = now + STORE_CHECK_US;
             self.store_violation = stores::check_node(node, now);
         }
-        self.collected_stamps.note(now * 1000, &node.collected);
-        self.forgotten
-            .note(now * 1000, std::mem::take(&mut node.forgotten));
-        self.retired.note(now * 1000, retired_by(&node.written));
+        self.forgotten.note_stamps(now * 1000, &node.collected);
+        self.retired
+            .note_stamps(now * 1000, &retired_by(&node.written));
         self.invariants.transactions.logged(&node.logged);
         let logged = std::mem::take(&mut node.logged);
         let conflicts = std::mem::take(&mut node.conflicts);
