@@ -148,19 +148,25 @@ pub struct SearchArgs {
     /// First seed (default: the Unix time in milliseconds, which no earlier search has reached).
     #[arg(long, value_parser = clap::value_parser!(u64).range(..1 << 63))]
     seed: Option<u64>,
+    /// Record the seeds that pass in this file. If the file exists, resume its search, and repeat the seeds that failed.
+    #[arg(long, value_name = "FILE", conflicts_with = "seed")]
+    progress: Option<PathBuf>,
     /// Repeat the runs that have ever failed, instead of searching.
-    #[arg(long, group = "extent", conflicts_with_all = ["minutes", "seeds", "seed"])]
+    #[arg(long, group = "extent", conflicts_with_all = ["minutes", "seeds", "seed", "progress"])]
     failed: bool,
+    /// Repeat only one part of the failed runs, such as 2/4.
+    #[arg(long, conflicts_with_all = ["minutes", "seeds", "seed", "progress"])]
+    part: Option<Part>,
 }
 
 impl SearchArgs {
     /// Runs the search and returns whether all checks passed.
     ///
     /// # Errors
-    /// Fails if the list of failed seeds is invalid, or the clock is before 1970.
+    /// Fails if the list of failed seeds or the progress file is invalid, or the clock is before 1970.
     pub fn run(self) -> anyhow::Result<bool> {
         if self.failed {
-            return commands::search::repeat_failed();
+            return commands::search::repeat_failed(self.part.unwrap_or(Part::WHOLE));
         }
         let first = match self.seed {
             Some(seed) => seed,
@@ -168,7 +174,7 @@ impl SearchArgs {
         };
         let seeds = self.seeds.unwrap_or(u32::MAX).into();
         let time = self.minutes.map(|it| Duration::from_secs(60) * it);
-        Ok(commands::search::search(first, seeds, time))
+        commands::search::search(first, seeds, time, self.progress.as_deref())
     }
 }
 

@@ -1,5 +1,9 @@
 //! `search`: simulates unused seeds of every focus and shape, or the seeds that have ever failed.
 
+mod progress;
+
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
@@ -9,9 +13,11 @@ use hansa_jepsen_check::parallel;
 use hansa_jepsen_check::random::Random;
 
 use super::{Seeds, Series, WITH_READERS, print_violations, run_without_mutant};
+use crate::part::Part;
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
 use crate::sim::quiet_panics;
+use progress::Progress;
 
 const FAILED_SEEDS: &str = include_str!("../../failed-seeds.txt");
 
@@ -77,19 +83,54 @@ fn failed_cases() -> anyhow::Result<Vec<Case>> {
 }
 
 /// Repeats the runs that have ever failed. Returns whether all pass now.
-pub(crate) fn repeat_failed() -> anyhow::Result<bool> {
-    let cases = failed_cases()?;
+pub(crate) fn repeat_failed(part: Part) -> anyhow::Result<bool> {
+    let cases = part.select(failed_cases()?);
     let count = cases.len() as u64;
-    Ok(run_cases(count, move |at| cases[at as usize], None))
+    run_cases(count, move |at| cases[at as usize], None, |_, _| Ok(()))
 }
 
 /// Runs the cases of at most `seeds` seeds from `first` on, for at most `time`. Returns whether all pass.
-pub(crate) fn search(first: u64, seeds: u64, time: Option<Duration>) -> bool {
+///
+/// If the file `progress` exists, it gives the first seed, and the seeds that have passed are skipped.
+pub(crate) fn search(
+    first: u64,
+    seeds: u64,
+    time: Option<Duration>,
+    progress: Option<&Path>,
+) -> anyhow::Result<bool> {
+    let mut progress = progress.map(|it| Progress::open(it, first)).transpose()?;
+    let (first, mut passed) = match &progress {
+        Some(it) => (it.first, it.passed.clone()),
+        None => (first, BTreeSet::new()),
+    };
+    passed.retain(|it| it.checked_sub(first).is_some_and(|at| at < seeds));
     lower_priority();
-    println!("searching from seed {first}");
+    match passed.len() {
+        0 => println!("searching from seed {first}"),
+        count => println!("searching from seed {first}, without {count} seeds that have passed"),
+    }
     let per_seed = Case::all_of(first).len() as u64;
-    let case = move |at: u64| Case::all_of(first + at / per_seed)[(at % per_seed) as usize];
-    run_cases(seeds.saturating_mul(per_seed), case, time)
+    let count = (seeds - passed.len() as u64).saturating_mul(per_seed);
+    let case = move |at: u64| {
+        Case::all_of(nth_remaining(first, &passed, at / per_seed))[(at % per_seed) as usize]
+    };
+    let mut failed_seed = None;
+    run_cases(count, case, time, |case, has_passed| {
+        if !has_passed {
+            failed_seed = Some(case.seed);
+        }
+        let is_last = Case::all_of(case.seed).last() == Some(&case);
+        match &mut progress {
+            Some(it) if is_last && failed_seed != Some(case.seed) => it.add(case.seed),
+            _ => Ok(()),
+        }
+    })
+}
+
+/// The seed at this position among those from `first` on that have not passed. No seed in `passed` may be below `first`.
+fn nth_remaining(first: u64, passed: &BTreeSet<u64>, position: u64) -> u64 {
+    let skip = |seed: u64, passed: &u64| seed.wrapping_add(u64::from(*passed <= seed));
+    passed.iter().fold(first.wrapping_add(position), skip)
 }
 
 /// Lets this thread, and the threads that it starts, run only when the CPU is idle.
@@ -103,11 +144,13 @@ fn lower_priority() {
     }
 }
 
+/// Calls `after_run` in the order of the cases, with whether each has passed.
 fn run_cases(
     count: u64,
     case_at: impl Fn(u64) -> Case + Clone + Send + 'static,
     time: Option<Duration>,
-) -> bool {
+    mut after_run: impl FnMut(Case, bool) -> anyhow::Result<()>,
+) -> anyhow::Result<bool> {
     quiet_panics();
     let begun = Instant::now();
     let outcomes = parallel::in_order(count, move |at| {
@@ -116,11 +159,12 @@ fn run_cases(
         (case, (!run.violations.is_empty()).then_some(run))
     });
     let (mut runs, mut failures, mut reported) = (0, 0, begun);
-    let mut summary = String::new();
+    let mut summary = "no run remains".to_owned();
     for (case, failed) in outcomes {
         if let Some(run) = &failed {
             print_violations(run, &case.series());
         }
+        after_run(case, failed.is_none())?;
         (runs, failures) = (runs + 1, failures + u64::from(failed.is_some()));
         summary = format!(
             "{failures} of {runs} runs violated a property in {} s; the last seed was {}",
@@ -136,7 +180,7 @@ fn run_cases(
         }
     }
     println!("{summary}");
-    failures == 0
+    Ok(failures == 0)
 }
 
 #[cfg(test)]
@@ -156,6 +200,13 @@ mod tests {
             assert!(cases.iter().any(|it| it.shape == Some(*shape)), "{shape:?}");
         }
         assert!(cases.iter().any(|it| it.readers));
+    }
+
+    #[test]
+    fn search_skips_the_seeds_that_have_passed() {
+        let passed = BTreeSet::from([10, 12, 13, 16]);
+        let seeds = [0, 1, 2, 3].map(|it| nth_remaining(10, &passed, it));
+        assert_eq!(seeds, [11, 14, 15, 17]);
     }
 
     #[test]
