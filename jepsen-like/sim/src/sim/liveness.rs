@@ -17,6 +17,8 @@ use super::{clients, shares, unrecoverable};
 const FIRST_PROCESS: u64 = 3_000_000;
 /// The interval at which to poll for replies, in microseconds.
 const WAIT_US: u64 = 100_000;
+/// The most reads at once. A read may have to log its row, and some runs replicate only one entry per round trip.
+const OPEN_READS_MAX: usize = 256;
 
 /// Reads every key at level strong in each voting region in turn, and returns the violations. The reads are added to the history, so the
 /// checkers also verify them.
@@ -51,6 +53,9 @@ pub fn demand(world: &mut World) -> Vec<String> {
                 record.value = value;
                 record.region = Some(here.clone());
                 world.send_final_read(record, request, node);
+            }
+            if world.reads_at_end() >= OPEN_READS_MAX {
+                wait(world);
             }
         }
         wait(world);

@@ -79,7 +79,7 @@ impl Predictions {
         disk: &'a Disk,
         is_timer_due: bool,
     ) -> Option<CheckedReader<'a>> {
-        self.listings.begin_step(now, event);
+        self.listings.begin_step(replica, now, event);
         let mut loader = Loader {
             disk,
             loaded: Loaded::default(),

@@ -29,7 +29,7 @@
 //! - R15: the replay of a backup equals the database, also when tombstones are collected.
 //! - R16: in a backup, a strong write counts no later than its acknowledgment, and no change counts before it was sent.
 //! - R17: the eventual and session writes of one node to one register arrive in order, unless `again` is set, the node's region was
-//!   seven seconds behind, a node has lost data or was evicted, or the topology has changed.
+//!   seven seconds behind, a node has lost data or was evicted, or the topology has changed. A duplicate that R3 allows can arrive later.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -428,7 +428,7 @@ impl Readers {
             let latest_ms = world.nodes[&reader.at].now(world.now_us).wall_ms + 2 * error_ms;
             wrong = reader
                 .order
-                .check(world, topology, latest_ms, cursor, &page);
+                .check(world, topology, latest_ms, repeats_until, cursor, &page);
         }
         wrong.extend(reader.take(page, world, &self.facts, repeats_until));
         let at = reader.at.0;

@@ -3,6 +3,8 @@
 //! - An index query or a strong scan continues in the steps of unrelated events: after a wait for a session or a staleness bound, after a
 //!   part has failed, and with each further group of strong reads. A listing's own request, the messages about its range and index passes
 //!   are not such events, so their steps are checked. The exception is a report in a round that has an obstacle, which can fail a part.
+//! - A strong index query sends a shard to another region if its own region lacks a majority of that shard's replicas. The page of the
+//!   remaining local shards then has other rows.
 //! - The end of a scan's page depends on the rows that have expired, and only the step knows the time at which it evaluates expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +16,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyRange, KeyspaceId};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
+use hansa_consistency::replica::Replica;
 use hansa_consistency::request::Level;
 use hansa_consistency::unstable::{Command, Event, Message, Request};
 
@@ -33,12 +36,24 @@ pub(super) struct Listings {
     scanned: Option<KeyRange>,
 }
 
+/// Whether another node of the replica's region cannot store its entries.
+fn misses_neighbor(replica: &Replica, now: Now) -> bool {
+    let status = replica.status(now);
+    let mut neighbors = status.peers.iter().filter(|it| it.region == status.region);
+    neighbors.any(|it| !it.reachable || it.clock_disputed || it.lost)
+}
+
 impl Listings {
-    pub(super) fn begin_step(&mut self, now: Now, event: &Event) {
+    pub(super) fn begin_step(&mut self, replica: &Replica, now: Now, event: &Event) {
         self.open_until.retain(|_, until| now.monotonic <= *until);
         (self.may_continue, self.scanned) = (true, None);
         match event {
-            Event::Request { request, .. } => self.begin_request(now, request),
+            Event::Request { request, .. } => {
+                self.begin_request(now, request);
+                self.may_continue |= request.level == Level::Strong
+                    && matches!(request.command, Command::QueryIndex(_))
+                    && misses_neighbor(replica, now);
+            }
             Event::Received(envelope) => self.begin_message(now, &envelope.message),
             _ => self.may_continue = !matches!(event, Event::Task(it) if it.name() == "index_task"),
         }

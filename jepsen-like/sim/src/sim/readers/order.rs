@@ -18,12 +18,13 @@ const AWAY_MS: u64 = 7000;
 pub(super) struct WriteOrder(BTreeMap<(Row, NodeId), Hlc>);
 
 impl WriteOrder {
-    /// Checks the page after a cursor. No clock shows a later time than `latest_ms`.
+    /// Checks the page after a cursor. No clock shows a later time than `latest_ms`. Versions up to `repeats_until` may be duplicates.
     pub(super) fn check(
         &mut self,
         world: &Surroundings<'_>,
         topology: &Topology,
         latest_ms: u64,
+        repeats_until: Hlc,
         from: &Cursor,
         page: &Page,
     ) -> Vec<String> {
@@ -40,7 +41,11 @@ impl WriteOrder {
             let key = (change.row.clone(), writer);
             let is_awaited = |region| from.times.lowest(region).ms() + AWAY_MS > latest_ms;
             if self.0.get(&key).is_some_and(|newest| *newest > written) {
-                wrong.push(format!("R17: {change:?} comes after a later write"));
+                // A strong operation has logged the version again, and the original entry has left the history.
+                let may_be_duplicate = change.logged > change.hlc && written <= repeats_until;
+                if !may_be_duplicate {
+                    wrong.push(format!("R17: {change:?} comes after a later write"));
+                }
             } else if topology.region_of(writer).is_some_and(is_awaited) {
                 self.0.insert(key, written);
             }
