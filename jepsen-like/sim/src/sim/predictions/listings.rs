@@ -5,9 +5,11 @@
 //!   are not such events, so their steps are checked. The exception is a report in a round that has an obstacle, which can fail a part.
 //! - A strong index query sends a shard to another region if its own region lacks a majority of that shard's replicas. The page of the
 //!   remaining local shards then has other rows.
-//! - The end of a scan's page depends on the rows that have expired, and only the step knows the time at which it evaluates expiry.
+//! - The end of a page depends on the rows that have expired, and only the step knows the time at which it evaluates expiry. A message
+//!   can advance that time, so a forwarded index query is excused if a row expires between the times of its prediction and its message.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +20,7 @@ use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Replica;
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Event, Message, Request};
+use hansa_consistency::unstable::{Command, Envelope, Event, Message, Request};
 
 use crate::sim::disk::Disk;
 use crate::sim::world::PATIENCE_US;
@@ -34,6 +36,8 @@ pub(super) struct Listings {
     may_continue: bool,
     /// The range of the scan that the current step starts.
     scanned: Option<KeyRange>,
+    /// The keyspace of the index query that the current step has received, and the times by which its message advances the clock.
+    overtaken: Option<(KeyspaceId, RangeInclusive<Hlc>)>,
 }
 
 /// Whether another node of the replica's region cannot store its entries.
@@ -46,7 +50,7 @@ fn misses_neighbor(replica: &Replica, now: Now) -> bool {
 impl Listings {
     pub(super) fn begin_step(&mut self, replica: &Replica, now: Now, event: &Event) {
         self.open_until.retain(|_, until| now.monotonic <= *until);
-        (self.may_continue, self.scanned) = (true, None);
+        (self.may_continue, self.scanned, self.overtaken) = (true, None, None);
         match event {
             Event::Request { request, .. } => {
                 self.begin_request(now, request);
@@ -54,15 +58,21 @@ impl Listings {
                     && matches!(request.command, Command::QueryIndex(_))
                     && misses_neighbor(replica, now);
             }
-            Event::Received(envelope) => self.begin_message(now, &envelope.message),
+            Event::Received(envelope) => self.begin_message(replica, now, envelope),
             _ => self.may_continue = !matches!(event, Event::Task(it) if it.name() == "index_task"),
         }
     }
 
-    fn begin_message(&mut self, now: Now, message: &Message) {
-        match message {
-            Message::Relayed(envelope) => self.begin_message(now, &envelope.message),
-            Message::Forward { request, .. } => self.begin_request(now, request),
+    fn begin_message(&mut self, replica: &Replica, now: Now, envelope: &Envelope) {
+        match &envelope.message {
+            Message::Relayed(envelope) => self.begin_message(replica, now, envelope),
+            Message::Forward { request, .. } => {
+                self.begin_request(now, request);
+                if let Command::QueryIndex(query) = &request.command {
+                    let times = replica.status(now).hlc..=envelope.hlc;
+                    self.overtaken = Some((query.index.keyspace, times));
+                }
+            }
             Message::ReadRange(_) => self.may_continue = false,
             Message::RangeReport(report) => {
                 if report.obstacle.is_some() {
@@ -92,13 +102,20 @@ impl Listings {
     pub(super) fn excuses(&self, disk: &Disk, family: Family, key: &[u8]) -> bool {
         let is_in = |keyspace: &KeyspaceId| key.starts_with(&keyspace.0.to_be_bytes());
         let continues = self.may_continue && self.open_until.keys().any(is_in);
-        let expires =
-            |it: &Bytes| Record::from_record(it).is_ok_and(|it| it.state.expires_at() != Hlc::ZERO);
+        let expiry =
+            |it: &Bytes| Record::from_record(it).map_or(Hlc::ZERO, |it| it.state.expires_at());
         let has_expiry = |range: &KeyRange| {
             let mut records = disk.raw_data();
-            records.any(|(key, it)| range.start() <= key && key < range.end() && expires(it))
+            records.any(|(key, it)| {
+                range.start() <= key && key < range.end() && expiry(it) != Hlc::ZERO
+            })
+        };
+        let has_expired = |(keyspace, times): &(KeyspaceId, RangeInclusive<Hlc>)| {
+            is_in(keyspace) && disk.raw_data().any(|it| times.contains(&expiry(it.1)))
         };
         matches!(family, Family::Data | Family::Slot)
-            && (continues || self.scanned.as_ref().is_some_and(has_expiry))
+            && (continues
+                || self.scanned.as_ref().is_some_and(has_expiry)
+                || self.overtaken.as_ref().is_some_and(has_expired))
     }
 }
