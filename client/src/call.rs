@@ -281,7 +281,7 @@ impl<R> Call<R> {
         self
     }
 
-    /// Makes an eventual or session write wait until it is durable in this many additional regions.
+    /// Makes an eventual, session or regional write wait until it is durable in this many additional regions.
     ///
     /// The default is 0. The server rejects a number above 15, or one that is not less than the
     /// number of regions. If the regions do not confirm in time, the error reports

@@ -36,6 +36,7 @@ mod table_claims;
 mod trips;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicI32;
 use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
@@ -70,6 +71,8 @@ pub(super) struct AdminState {
     backup_capacity: Arc<Semaphore>,
     trips: Trips,
     healing: HealingWait,
+    /// The `v1::RepairStart` of the last repair that a caller has started.
+    last_repair_start: AtomicI32,
 }
 
 impl AdminState {
@@ -80,6 +83,7 @@ impl AdminState {
             backup_capacity: Arc::new(Semaphore::new(BACKUP_CALLS_MAX)),
             trips: Trips::default(),
             healing: HealingWait::default(),
+            last_repair_start: AtomicI32::default(),
         }
     }
 }

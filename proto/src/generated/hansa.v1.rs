@@ -11,8 +11,8 @@ pub struct RequestOptions {
     /// A unique ID for a write, so that the write takes effect at most once even if it is retried.
     #[prost(message, optional, tag = "3")]
     pub request_id: ::core::option::Option<RequestId>,
-    /// The number of additional regions that must store an eventual or session write durably before the reply is
-    /// sent: 0 to 15.
+    /// The number of additional regions that must store an eventual, session or regional write durably before the
+    /// reply is sent: 0 to 15.
     #[prost(uint32, tag = "4")]
     pub ack_regions: u32,
     /// The time limit for the server in milliseconds, at most 60000. 0 means 5000. If a unary call also has a
@@ -5144,6 +5144,10 @@ pub struct RepairReply {
     /// The progress for each peer, in topology order.
     #[prost(message, repeated, tag = "5")]
     pub pairs: ::prost::alloc::vec::Vec<RepairPair>,
+    /// The kind of the last pass that a request has started. If it differs from the kind that you started, another
+    /// request has canceled your pass. Unspecified if there was no such request since the node started, and before 0.5.0.
+    #[prost(enumeration = "RepairStart", tag = "6")]
+    pub last_start: i32,
 }
 /// The progress of repair between this node and one peer.
 #[derive(Clone, PartialEq, ::prost::Message)]

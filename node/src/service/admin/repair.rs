@@ -1,6 +1,7 @@
 //! `Admin.Repair`: starts a comparison of the node's rows with the rows of its peers, and reports the progress.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use hansa_consistency::key::{Field, NodeId, Row};
 use hansa_consistency::replica::PairProgress;
@@ -24,7 +25,7 @@ impl Service {
         if start != v1::RepairStart::Unspecified {
             self.require(principal, "repair", Need::to(Verb::Operate))?;
             let begin = async {
-                self.begin_repair(start == v1::RepairStart::Mend).await;
+                self.begin_repair(start).await;
                 Ok(())
             };
             self.recorded(
@@ -53,10 +54,13 @@ impl Service {
     }
 
     /// Starts a repair, and returns when the driver's status shows it.
-    async fn begin_repair(&self, mend: bool) {
+    async fn begin_repair(&self, start: v1::RepairStart) {
         let mut driver = self.driver.clone();
         let before = driver.status().repair.begun;
-        driver.repair(mend);
+        self.admin
+            .last_repair_start
+            .store(start.into(), Ordering::SeqCst);
+        driver.repair(start == v1::RepairStart::Mend);
         let told =
             async { while driver.status().repair.begun == before && driver.next_status().await {} };
         // An unresponsive disk blocks the driver, so limit the wait. After a timeout, the reply reports that no repair is running yet.
@@ -71,6 +75,7 @@ impl Service {
             ended_ms: repair.ended.map(|ago| ago.as_millis() as u64),
             damaged_rows: repair.damaged as u64,
             pairs: repair.pairs.iter().map(|pair| self.pair(pair)).collect(),
+            last_start: self.admin.last_repair_start.load(Ordering::SeqCst),
         }
     }
 

@@ -43,6 +43,7 @@ async fn compared(client: &mut Client, start: RepairStart) -> RepairReply {
             let look = ask(RepairStart::Unspecified);
             reply = client.admin.repair(look).await.unwrap().into_inner();
         }
+        assert_eq!(reply.last_start(), start);
         let whole = reply.pairs.iter().all(|it| it.shards_compared == it.shards);
         if whole && reply.pairs.len() == 2 {
             return reply;

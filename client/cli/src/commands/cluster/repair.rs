@@ -63,44 +63,46 @@ pub(crate) async fn run(
     command: RepairCommand,
 ) -> Result<Code, Failure> {
     let output = Output::new(printing.format);
-    let answers = match command {
-        RepairCommand::Status => {
-            let query = |admin: Admin| async move { admin.repair(RepairStart::Unspecified).await };
-            query_all(reach, query).await
-        }
-        RepairCommand::Run => compare(reach, RepairStart::Mend).await,
-        RepairCommand::Verify => compare(reach, RepairStart::Compare).await,
+    let start = match command {
+        RepairCommand::Status => RepairStart::Unspecified,
+        RepairCommand::Run => RepairStart::Mend,
+        RepairCommand::Verify => RepairStart::Compare,
     };
-    let all = |holds: fn(&RepairPair) -> bool| {
-        let replies = answers
-            .iter()
-            .filter_map(|(_, answer)| answer.as_ref().ok());
-        replies.flat_map(|reply| &reply.pairs).all(holds)
+    let is_status = start == RepairStart::Unspecified;
+    let answers = match is_status {
+        true => query_all(reach, move |admin| async move { admin.repair(start).await }).await,
+        false => compare(reach, start).await,
     };
-    let holds = match command {
-        RepairCommand::Status => true,
-        RepairCommand::Run => all(is_compared),
-        RepairCommand::Verify => all(|pair| is_compared(pair) && pair.rows_differing == 0),
-    };
+    let results = answers
+        .iter()
+        .filter_map(|(_, answer)| answer.as_ref().ok())
+        .filter(|_| !is_status);
+    let gaps = results
+        .clone()
+        .flat_map(|it| incomplete_comparisons(it, start));
+    let gaps: Vec<String> = gaps.collect();
+    let mut pairs = results.flat_map(|reply| &reply.pairs);
+    let differs = start == RepairStart::Compare && pairs.any(|it| it.rows_differing > 0);
     let code = match answers.iter().all(|(_, answer)| answer.is_ok()) {
         false => Code::Unreachable,
-        true if holds => Code::Ok,
+        true if gaps.is_empty() && !differs => Code::Ok,
         true => Code::No,
     };
     let printed = print(output, &answers);
-    if !matches!(command, RepairCommand::Status) {
-        let replies = answers
-            .iter()
-            .filter_map(|(_, answer)| answer.as_ref().ok());
-        for line in replies.flat_map(incomplete_comparisons) {
-            output.remark(&line);
-        }
+    for line in gaps {
+        output.remark(&line);
     }
     code_after_printing(printed, code)
 }
 
 /// Explains each comparison that a finished repair did not complete.
-fn incomplete_comparisons(reply: &RepairReply) -> Vec<String> {
+fn incomplete_comparisons(reply: &RepairReply, start: RepairStart) -> Vec<String> {
+    if is_canceled(reply, start) {
+        return vec![format!(
+            "another `hansa repair` command canceled this one on {}, and the figures belong to that command; retry when it has ended",
+            reply.node
+        )];
+    }
     let explain = |pair: &RepairPair| {
         format!(
             "{} did not finish comparing its rows with {peer}: {peer} did not respond, or one of the two nodes is too far behind; \
@@ -111,6 +113,11 @@ fn incomplete_comparisons(reply: &RepairReply) -> Vec<String> {
     };
     let incomplete = reply.pairs.iter().filter(|pair| !is_compared(pair));
     incomplete.map(explain).collect()
+}
+
+/// Whether a pass of the other kind has replaced the pass that this command started. A later pass of the same kind is as good as its own.
+fn is_canceled(reply: &RepairReply, start: RepairStart) -> bool {
+    ![start, RepairStart::Unspecified].contains(&reply.last_start())
 }
 
 fn is_compared(pair: &RepairPair) -> bool {
@@ -159,7 +166,7 @@ async fn run_to_completion(
     seen: Arc<RepairProgress>,
 ) -> Result<RepairReply, Error> {
     let mut reply = admin.repair(start).await?;
-    while reply.running {
+    while reply.running && !is_canceled(&reply, start) {
         seen.show(&reply);
         tokio::time::sleep(POLL_INTERVAL).await;
         reply = admin.repair(RepairStart::Unspecified).await?;
@@ -308,9 +315,21 @@ mod tests {
             pair.peer.push(peer);
             (pair.shards, pair.shards_compared) = (8, compared);
         }
-        let lines = incomplete_comparisons(&reply);
+        let lines = incomplete_comparisons(&reply, RepairStart::Mend);
         assert_eq!(lines.len(), 1);
         let expected = "a did not finish comparing its rows with c: c did not respond";
         assert!(lines[0].starts_with(expected), "{lines:?}");
+    }
+
+    #[test]
+    fn only_a_pass_of_the_other_kind_cancels_a_command() {
+        let explained = |last_start| {
+            let mut reply = RepairReply::default();
+            reply.set_last_start(last_start);
+            incomplete_comparisons(&reply, RepairStart::Mend).concat()
+        };
+        assert!(explained(RepairStart::Compare).contains("canceled this one"));
+        assert_eq!(explained(RepairStart::Mend), "");
+        assert_eq!(explained(RepairStart::Unspecified), "");
     }
 }

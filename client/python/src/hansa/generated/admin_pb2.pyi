@@ -741,18 +741,20 @@ class RepairRequest(_message.Message):
     def __init__(self, start: _Optional[_Union[RepairStart, str]] = ...) -> None: ...
 
 class RepairReply(_message.Message):
-    __slots__ = ("node", "running", "ended_ms", "damaged_rows", "pairs")
+    __slots__ = ("node", "running", "ended_ms", "damaged_rows", "pairs", "last_start")
     NODE_FIELD_NUMBER: _ClassVar[int]
     RUNNING_FIELD_NUMBER: _ClassVar[int]
     ENDED_MS_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_ROWS_FIELD_NUMBER: _ClassVar[int]
     PAIRS_FIELD_NUMBER: _ClassVar[int]
+    LAST_START_FIELD_NUMBER: _ClassVar[int]
     node: str
     running: bool
     ended_ms: int
     damaged_rows: int
     pairs: _containers.RepeatedCompositeFieldContainer[RepairPair]
-    def __init__(self, node: _Optional[str] = ..., running: bool = ..., ended_ms: _Optional[int] = ..., damaged_rows: _Optional[int] = ..., pairs: _Optional[_Iterable[_Union[RepairPair, _Mapping]]] = ...) -> None: ...
+    last_start: RepairStart
+    def __init__(self, node: _Optional[str] = ..., running: bool = ..., ended_ms: _Optional[int] = ..., damaged_rows: _Optional[int] = ..., pairs: _Optional[_Iterable[_Union[RepairPair, _Mapping]]] = ..., last_start: _Optional[_Union[RepairStart, str]] = ...) -> None: ...
 
 class RepairPair(_message.Message):
     __slots__ = ("peer", "peer_region", "shards", "shards_compared", "rows_differing", "rows", "rows_mended", "bytes")

@@ -51,8 +51,8 @@ export type RequestOptions = Message<"hansa.v1.RequestOptions"> & {
   requestId?: RequestId | undefined;
 
   /**
-   * The number of additional regions that must store an eventual or session write durably before the reply is
-   * sent: 0 to 15.
+   * The number of additional regions that must store an eventual, session or regional write durably before the
+   * reply is sent: 0 to 15.
    *
    * @generated from field: uint32 ack_regions = 4;
    */
