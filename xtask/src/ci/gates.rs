@@ -134,6 +134,7 @@ pub(super) const GATES: &[Gate] = &[
 /// The checks that only the release check runs. The harness reports its own omissions.
 pub(super) const RELEASE_ONLY: &[&str] = &[
     "the tests in a build without mutants",
+    "the slow tests with boto3",
     "the longest tests at their full size",
     "the mutant tests of the canaries, the harness and the node",
     "the search for mutants with the models, the simulator and real processes",
@@ -184,6 +185,7 @@ const LONG_TESTS: [&[&str]; 3] = [
         "reference_runs_are_clean_and_compare_every_type_and_listing",
         "a_new_region_with_three_replicas_receives_the_data_over_the_wan_only_once",
         "mutants_that_split_an_atomic_write_are_detected",
+        "streams::simulation::every_mutant_violates_an_invariant",
     ],
     &[
         "clients_send_every_accepted_combination",
@@ -192,6 +194,8 @@ const LONG_TESTS: [&[&str]; 3] = [
         "sled_on_disk::twenty_kills_cause_no_lost_or_torn_batch",
         "progress_has_no_expected_failure_that_is_fixed",
         "a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for",
+        "differences_focus_reaches_every_cap_of_repair",
+        "rebalancing_skips_unreachable_nodes_which_catch_up_later",
     ],
     &[
         "catalog::lease::simulation::",
@@ -200,6 +204,7 @@ const LONG_TESTS: [&[&str]; 3] = [
         "sim_crashes_nodes_in_the_middle_of_background_work",
         "no_strong_write_fails_or_takes_much_longer_while_regions_of_three_replicas_scale",
         "sled_on_disk::damaged_files_never_give_wrong_bytes",
+        "evicted_regions_rejoin_from_scratch",
     ],
 ];
 
@@ -272,12 +277,12 @@ const MATRIX: &[&str] = &["matrix", "--seed", "1", "--load-seconds", "5"];
 /// A commit runs one of these groups of gates. The most expensive group bounds the time of CI, so only the cheap runs have company.
 const TURNS: [&[&str]; 7] = [
     &["features"],
-    &["sdk", "run", "bad-day"],
+    &["sdk", "run", "bad-day", "doc"],
     &["sites"],
     &["transactions", "bad-day"],
     &["indexes", "run"],
     &["dynamodb"],
-    &["check", "run"],
+    &["check", "run", "doc"],
 ];
 /// A commit probes one of these groups of features under one of these conditions. The counts have no common factor.
 const BAD_DAY_CONDITIONS: [&str; 3] = ["node-down", "region-down", "region-cut"];
@@ -301,6 +306,8 @@ const END_TO_END_PARTS: u32 = 8;
 const SINK_PARTS: u32 = 12;
 /// A commit runs one of this many parts of the Python SDK's test files.
 const PYTHON_PARTS: u32 = 3;
+/// A commit runs one of this many parts of the simulator's seeds that have ever failed.
+const FAILED_SEEDS_PARTS: u32 = 4;
 /// A commit runs one of this many parts of the matrix.
 const MATRIX_PARTS: u32 = 32;
 
@@ -672,12 +679,16 @@ fn run_optimized(
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let seeds = if scope == Scope::Full { "120" } else { "66" };
+    let (seeds, failed) = match scope {
+        // The fewest seeds that give a run of every focus and shape.
+        Scope::Commit(rotation) => ("40", rotation.part(FAILED_SEEDS_PARTS)),
+        Scope::Full => ("120", "1/1".to_owned()),
+    };
     // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
     let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
     Ok(succeeds(harness(root).args(["sim", "--seeds", seeds]))?
         && succeeds(harness(root).args(moving))?
-        && succeeds(harness(root).args(["search", "--failed"]))?)
+        && succeeds(harness(root).args(["search", "--failed", "--part", &failed]))?)
 }
 
 fn search_new_seeds(root: &Path, _: Scope) -> anyhow::Result<bool> {
@@ -712,9 +723,8 @@ fn sink(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 }
 
 fn boto3(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    sampled_script(root, scope, "node/dynamodb/ci", "--skip", |it| {
-        it.pick(&["nothing", "slow", "slow", "slow", "slow"])
-            .to_owned()
+    sampled_script(root, scope, "node/dynamodb/ci", "--skip", |_| {
+        "slow".to_owned()
     })
 }
 
@@ -863,7 +873,7 @@ mod tests {
             let expected = match gate.name {
                 "features" | "sdk" | "sites" | "transactions" | "indexes" | "dynamodb"
                 | "check" => 1,
-                "bad-day" => 2,
+                "bad-day" | "doc" => 2,
                 "run" => 3,
                 _ => 7,
             };
