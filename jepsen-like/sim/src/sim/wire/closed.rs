@@ -2,7 +2,8 @@
 //!
 //! A complete heartbeat of a voting writer closes the envelope's clock. The writer's later heartbeats must not have an older clock, and
 //! an entry that no heartbeat has listed must have a newer timestamp. Neither rule spans a data loss of the writer. W11 also does not
-//! span configuration versions, because a heartbeat covers only the shards that its receiver holds.
+//! span configuration versions, because a heartbeat covers only the shards that its receiver holds. It does not apply to an evicted
+//! store, whose heartbeats are acknowledged but not read.
 //!
 //! The reply to a pull *states* the closed timestamp of each writer, with log ends. Every committed entry beyond those ends must have a
 //! newer timestamp, whether it was sent before or after the statement. This covers the closed timestamps that replicas derive from
@@ -112,6 +113,7 @@ impl ClosedTimestamps {
         let binds = |at: &Sent| {
             at.losses == now.losses
                 && at.version == now.version
+                && !check.placements.is_evicted(now.node, now.version)
                 && logs.began_with(shard, origin, now.losses)
         };
         if let Some((closed, at)) =

@@ -61,6 +61,15 @@ impl Placements {
             .is_some_and(|it| it.moves.since > 0 || !it.evictions.regions.is_empty())
     }
 
+    /// Whether a version has evicted a node's region, and does not list a new store for the node.
+    pub(super) fn is_evicted(&self, node: NodeId, version: u64) -> bool {
+        self.0.get(&version).is_some_and(|known| {
+            let region = known.topology.region_of(node);
+            let eviction = region.and_then(|it| known.evictions.regions.get(&it));
+            eviction.is_some_and(|it| known.evictions.renewed(node) < it.at)
+        })
+    }
+
     /// Whether all replicas have the same roles in two versions.
     pub(super) fn is_same_stage(&self, one: u64, other: u64) -> bool {
         let stage = |version: u64| self.0.get(&version).map(|it| it.moves.since);
