@@ -219,7 +219,8 @@ fn demand(
         }
         note.clone_from(&request.note);
         // A collection makes the request IDs from before the retention too old. With a short retention, they include those of live calls.
-        if !(collects_early(&world.profile) && note.ends_with(Reason::UnknownOutcome.name())) {
+        // Each call then repeats its attempts, so the last call can also end at its deadline.
+        if !(collects_early(&world.profile) && note.contains(Reason::UnknownOutcome.name())) {
             break;
         }
     }
