@@ -457,10 +457,10 @@ mod tests {
     }
 
     #[test]
-    fn sim_reaches_every_shape_and_focus_with_the_seeds_of_ci() {
-        let all = all_series(&seeds(40), None);
+    fn sim_reaches_every_shape_and_focus_with_the_seeds_of_the_release_check() {
+        let all = all_series(&seeds(120), None);
         let runs: u64 = all.iter().map(|it| it.seeds.count).sum();
-        assert!(runs >= 180, "{runs}");
+        assert!(runs >= 500, "{runs}");
         let without_readers = || all.iter().filter(|it| !it.seeds.readers);
         for shape in Shape::value_variants() {
             let runs: u64 = without_readers().map(|it| it.runs_of(*shape)).sum();
@@ -469,7 +469,7 @@ mod tests {
         for focus in Focus::value_variants() {
             let focused = without_readers().filter(|it| it.focus == Some(*focus));
             let runs: u64 = focused.map(|it| it.seeds.count).sum();
-            assert!(runs >= 1, "{focus:?}: {runs}");
+            assert!(runs >= 2, "{focus:?}: {runs}");
         }
     }
 

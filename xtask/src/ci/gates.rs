@@ -679,14 +679,17 @@ fn run_optimized(
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    let (seeds, failed) = match scope {
-        // The fewest seeds that give a run of every focus and shape.
-        Scope::Commit(rotation) => ("40", rotation.part(FAILED_SEEDS_PARTS)),
-        Scope::Full => ("120", "1/1".to_owned()),
+    // `sim` also requires its runs to reach rare cases, for which a sample is too small.
+    let (seeds, failed): (&[&str], _) = match scope {
+        Scope::Commit(rotation) => (
+            &["search", "--seed", "1", "--seeds", "4"],
+            rotation.part(FAILED_SEEDS_PARTS),
+        ),
+        Scope::Full => (&["sim", "--seeds", "120"], "1/1".to_owned()),
     };
     // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
     let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
-    Ok(succeeds(harness(root).args(["sim", "--seeds", seeds]))?
+    Ok(succeeds(harness(root).args(seeds))?
         && succeeds(harness(root).args(moving))?
         && succeeds(harness(root).args(["search", "--failed", "--part", &failed]))?)
 }
