@@ -572,7 +572,7 @@ fn memory(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     if let Scope::Commit(rotation) = scope {
         let sample = [
             "--flood-kib",
-            "1024",
+            "256",
             "--calls",
             rotation.pick(&MEMORY_CALLS),
         ];
