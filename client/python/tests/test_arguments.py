@@ -1,10 +1,8 @@
 """Arguments that the client rejects before it sends anything."""
 
 import asyncio
-import contextlib
 import inspect
 import types
-import warnings
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
@@ -146,25 +144,6 @@ def test_none_is_no_token(fakes, connect, background):
         assert (request.body.page_token, request.body.options.session_token) == (b"", b"")
         request.reply(range_applied=True)
         assert result.result() == []
-
-
-def test_explicit_none_that_widens_a_request_warns_at_the_callers_line(fakes, connect):
-    node = fakes.add("eu-1")
-    client, asynchronous = connect(), hansa.AsyncClient(node.url)
-    for call in (
-        lambda: client.scan("k", None),
-        lambda: asynchronous.scan("k", key=None),
-        lambda: client.changes("k", None),
-        lambda: client.watch("k", None),
-        lambda: client.clear("k", "a", sort=None, timeout=0),
-        lambda: client.clear("k", "a", field=None, timeout=0),
-        lambda: client.delete("k", "a", context=None, timeout=0),
-    ):
-        with pytest.warns(UserWarning, match="=None") as caught, contextlib.suppress(hansa.InvalidError):
-            call()
-        assert [it.filename for it in caught] == [__file__]
-    with warnings.catch_warnings(action="error"):
-        client.scan("k"), client.changes("k"), client.watch("k")
 
 
 def test_every_duration_can_be_a_timedelta(fakes, connect, background):

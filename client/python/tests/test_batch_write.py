@@ -1,6 +1,7 @@
 """Batch writes: their effects on a real node, and their failures on fake nodes."""
 
 import asyncio
+import pickle
 from dataclasses import replace
 
 import grpc
@@ -47,7 +48,15 @@ def test_items_succeed_or_fail_separately(session):
         BatchItem.delete("a", sort="3").if_value("old"),
         BatchItem.put("", "new"),
     ]
-    done = session.batch_write("registers", items)
+    with pytest.raises(hansa.BatchWriteError, match=r"2 of 4 items failed \(2 applied, 0 unknown\).*item 1") as raised:
+        session.batch_write("registers", items)
+    done = raised.value
+    assert (done.reason, done.applied, done.call, done.keyspace) == (
+        "CONDITION_FAILED",
+        "maybe",
+        "batch_write",
+        "registers",
+    )
     assert {index: it.reason for index, it in done.failures.items()} == {1: "CONDITION_FAILED", 3: "INVALID"}
     assert isinstance(done.results[1], hansa.ConflictError) and done.results[1].etag == etags["2"]
     assert done.failures[3].field == "items[3].key"
@@ -88,11 +97,29 @@ def test_repeated_full_batch_counts_once_with_asyncio(url):
     asyncio.run(main())
 
 
+@pytest.mark.parametrize(
+    ("second", "applied", "temporary"),
+    [
+        ({}, "maybe", False),
+        (failed("CONTENDED", 7, pb.APPLIED_MAYBE), "maybe", False),
+        (failed("CONTENDED", 7), "no", True),
+        ({"error": {"code": 10, "reason": "CONDITION_FAILED", "applied": pb.APPLIED_NO}}, "no", False),
+    ],
+)
+def test_error_states_whether_any_item_was_applied(fakes, connect, background, second, applied, temporary):
+    call = background(connect([fakes.add("eu-1")]).batch_write, "k", increments(2))
+    fakes.next().reply(results=[failed("OVERLOADED", 6), second])
+    # Task queues and process pools pickle exceptions.
+    error = pickle.loads(pickle.dumps(call.exception()))
+    assert isinstance(error, hansa.BatchWriteError) and len(error.results) == 2
+    assert (error.reason, error.applied, error.temporary, error.unfinished) == ("OVERLOADED", applied, temporary, None)
+
+
 def test_unknown_item_has_its_own_request_id_and_retires_the_lane(fakes, connect, background):
     client = connect([fakes.add("eu-1")])
     ids, errors = [], []
     for applied in (pb.APPLIED_NO, pb.APPLIED_MAYBE, pb.APPLIED_NO):
-        call = background(client.batch_write, "k", increments(2))
+        call = background(client.batch_write, "k", increments(2), raise_on_failure=False)
         (request := fakes.next()).reply(results=[{"total": 0}, failed("CONTENDED", 77, applied)])
         assert call.result().results[0].total == 0
         ids.append(identity(request))
@@ -110,7 +137,7 @@ def test_only_a_recorded_failure_resolves_an_item_after_a_lost_reply(fakes, conn
     reasons = "OVERLOADED", "CONDITION_FAILED", "NOT_UNIQUE"
     (second := fakes.next()).reply(results=[failed(it, 7) for it in reasons])
     assert (identity(second), second.body.items) == (identity(first), first.body.items)
-    outcomes = [(it.reason, it.applied) for it in call.result().results]
+    outcomes = [(it.reason, it.applied) for it in call.exception().results]
     assert outcomes == [("UNKNOWN_OUTCOME", "maybe"), ("CONDITION_FAILED", "no"), ("NOT_UNIQUE", "no")]
 
 
@@ -153,6 +180,7 @@ def test_mistakes_send_nothing(fakes, connect):
         (hansa.InvalidError, "has 1001 items", lambda: client.batch_write("k", increments(1001))),
         (hansa.InvalidError, "too large", lambda: client.batch_write("k", [BatchItem.put("a", bytes(1 << 20))] * 4)),
         (hansa.InvalidError, "already has a condition", lambda: BatchItem.delete("a").if_absent().if_value("v")),
+        (hansa.InvalidError, "all siblings", lambda: BatchItem.delete("a", context=None)),
         (TypeError, "list of BatchItem", lambda: client.batch_write("k", {"a": "v"})),
         (TypeError, "'ttl'", lambda: client.batch_write("k", increments(1), ttl=5)),
         (TypeError, "`if_` methods", lambda: BatchItem.put("a", "v", if_absent=True)),
@@ -161,6 +189,4 @@ def test_mistakes_send_nothing(fakes, connect):
     ]:
         with pytest.raises(kind, match=text):
             mistake()
-    with pytest.warns(UserWarning, match="all siblings"):
-        BatchItem.delete("a", context=None)
     assert fakes.inbox.empty()

@@ -29,6 +29,7 @@ import threading, wsgiref.util
 wsgiref.util.setup_testing_defaults(request := {})
 assert int(b"".join(app(request, lambda *_: None))) >= 1
 assert pay(client).total >= 5
+assert len(views(None)) >= len(views("2026"))
 cookie = count_visit(None)
 assert all(map(count_visit, [cookie, cookie[:-4], cookie[4:], "AAAA", "A" * 400, "not a token", "é"]))
 

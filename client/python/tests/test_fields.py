@@ -21,7 +21,7 @@ CALLS = {
 def test_fields_never_widen_a_read(fakes, connect, background, name):
     fakes.add("eu-1")
     client = connect()
-    for wrong in ([], (), iter([]), "", "town", b"", b"town"):
+    for wrong in (None, [], (), iter([]), "", "town", b"", b"town"):
         with pytest.raises(hansa.InvalidError, match="`fields`"):
             CALLS[name](client, wrong)
     assert fakes.inbox.empty()

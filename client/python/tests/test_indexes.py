@@ -44,7 +44,7 @@ def test_invalid_arguments_are_not_sent(fakes, connect):
             for name in ("match", "order", "lte"):
                 with pytest.raises(error, match=f"`{name}`"):
                     client.query_index("k", "i", **{name: value})
-    with pytest.raises(TypeError, match="`match`"):
+    with pytest.raises(hansa.InvalidError, match="`match`"):
         client.query_index("k", "i", None)
     for fields in ("", "/status:string", ["/status"], STATUS, {STATUS}):
         with pytest.raises(TypeError, match="`match` must be a list of IndexField"):

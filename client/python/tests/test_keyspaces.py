@@ -54,3 +54,9 @@ def test_single_name_is_not_a_list_of_letters(fakes, connect):
     with pytest.raises(TypeError, match="`regions` must be a list"):
         hansa.KeyspaceSpec("a", "set", regions="eu")
     assert not node.keyspace_changes
+
+
+@pytest.mark.parametrize("regions", [[], ()])
+def test_empty_list_does_not_stand_for_all_regions(regions):
+    with pytest.raises(hansa.InvalidError, match="`regions` is empty"):
+        hansa.KeyspaceSpec("a", "set", regions=regions)

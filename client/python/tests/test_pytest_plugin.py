@@ -100,8 +100,12 @@ def test_existing_keyspace_is_not_purged(start, shared, is_dropped):
     client.drop_keyspaces(["carts"] if is_dropped else [])
     tests = "def test(hansa_database): hansa_database(CARTS, fixed_names=True)"
     assert "were left unchanged: carts" in finish(start(tests, HANSA_TEST_ENDPOINT=endpoint), 1)
-    client.create_keyspaces(carts)
-    assert client.contains("carts", "ada", "tea")
+    if is_dropped:
+        # Only a purge would free the name.
+        with pytest.raises(hansa.HansaError, match="CHANGE_REFUSED"):
+            client.create_keyspaces(carts)
+    else:
+        assert client.contains("carts", "ada", "tea")
 
 
 def test_given_endpoint_has_no_dynamodb_url(start, shared):

@@ -304,7 +304,7 @@ def test_discovery_finds_all_real_nodes(cluster):
 
 
 def test_range_that_an_older_node_ignored_is_an_error(fakes, two_regions, background):
-    call = background(list, two_regions[0].scan("k", "a", gte=""))
+    call = background(list, two_regions[0].scan("k", "a", gte="b"))
     fakes.next().reply(rows=[{"key": b"a"}])
     assert (call.exception().reason, call.exception().applied) == ("NOT_SERVED", "no")
     call = background(list, two_regions[0].scan("k", "a", descending=False))

@@ -16,6 +16,9 @@ def blocking(client: hansa.Client) -> None:
     assert_type(client.scan("k", "a", gte="b", descending=True).count(), int)
     assert_type(next(client.query("k", "a", timeout=timedelta(seconds=1)).pages()).next_token_text, str)
     client.query("k", None)  # type: ignore[arg-type]
+    client.scan("k", None)  # type: ignore[arg-type]
+    client.query("k", "a", lt=None)  # type: ignore[arg-type]
+    client.clear("k", "a", sort=None)  # type: ignore[arg-type]
     assert_type(next(client.query_index("k", "i", ["open", 1], gte=2.5, limit=1)), hansa.Row)
     client.query_index("k", "i", None)  # type: ignore[arg-type]
     assert_type(client.create_index("k", "i", match=[hansa.IndexField("/status", "string")]), bool)

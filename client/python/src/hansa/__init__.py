@@ -1,7 +1,7 @@
 """The Python SDK for Hansa, a geo-distributed key-value database.
 
     with hansa.Client("http://127.0.0.1:7101") as client:
-        client.put("profiles", "ada", "Lyon", level="strong")
+        client.put("profiles", "ada", "Lyon")
         print(client.get("profiles", "ada").value)
 
 `Client` blocks, and `AsyncClient` has the same methods for asyncio. Every error is a `HansaError`.
@@ -15,7 +15,7 @@ import pkgutil as _pkgutil
 
 from ._async_client import AsyncClient, AsyncSession
 from ._atomic import Atomic
-from ._batch import BATCH_ITEMS_MAX, BatchItem, BatchItemResult, BatchWriteResult
+from ._batch import BATCH_ITEMS_MAX, BatchItem, BatchItemResult, BatchWriteError, BatchWriteResult
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
 from ._credentials import Certs
@@ -112,6 +112,7 @@ __all__ = [
     "BatchItem",
     "BatchItemResult",
     "BatchResult",
+    "BatchWriteError",
     "BatchWriteResult",
     "Certs",
     "Change",

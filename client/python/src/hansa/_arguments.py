@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import inspect
 import re
-import warnings
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar, cast
 
+from . import _filters
 from ._errors import invalid, naming
 from ._signatures import Signature
 from ._types import token_to_text
@@ -18,51 +18,35 @@ from ._types import token_to_text
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-@dataclass(frozen=True)
-class Operation:
-    """The description of a public method. The blocking client applies it in the caller's thread."""
+def operation(options: type | None = None) -> Callable[[F], F]:
+    """Marks a public method. `options` is the TypedDict of its further keyword arguments.
 
-    method: Callable[..., Any]
-    signature: Signature
-    if_none: dict[str, str]
-
-    def wrap(self, function: F) -> F:
-        name = self.method.__name__
-
-        @functools.wraps(function)
-        def call(*args: Any, **kwargs: Any) -> Any:
-            with naming(name, self._check(args, kwargs)):
-                return function(*args, **kwargs)
-
-        @functools.wraps(function)
-        async def call_async(*args: Any, **kwargs: Any) -> Any:
-            with naming(name, self._check(args, kwargs)):
-                return await function(*args, **kwargs)
-
-        wrapper = call_async if inspect.iscoroutinefunction(function) else call
-        wrapper.__dict__["_operation"] = self
-        return cast(F, wrapper)
-
-    def _check(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-        """Returns the call's keyspace."""
-        name, given = self.signature.name, self.signature.bind(args, kwargs)
-        for parameter, effect in self.if_none.items():
-            if parameter in given and given[parameter] is None:
-                message = f"`{name}` got `{parameter}=None`, so it {effect}. If you intend that, omit `{parameter}`."
-                warnings.warn(message, stacklevel=3)
-        return str(given.get("keyspace", ""))
-
-
-def operation(options: type | None = None, *, if_none: dict[str, str] | None = None) -> Callable[[F], F]:
-    """Marks a public method.
-
-    Args:
-        options: The TypedDict of the method's further keyword arguments.
-        if_none: For each argument that narrows the request, the effect of passing None, which causes a warning.
+    The method's filters, which reject None, are the bounds and the parameters whose default is `OMITTED`.
     """
 
     def decorate(method: F) -> F:
-        return Operation(method, Signature(method, options), if_none or {}).wrap(method)
+        signature = Signature(method, options)
+        filters = frozenset((*signature.omittable, *_filters.BOUNDS))
+
+        @contextlib.contextmanager
+        def checking(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[None]:
+            given = signature.bind(args, kwargs)
+            with naming(signature.name, str(given.get("keyspace") or "")):
+                _filters.reject_none(given, filters)
+                signature.check_types(given)
+                yield
+
+        @functools.wraps(method)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            with checking(args, kwargs):
+                return method(*args, **kwargs)
+
+        @functools.wraps(method)
+        async def call_async(*args: Any, **kwargs: Any) -> Any:
+            with checking(args, kwargs):
+                return await method(*args, **kwargs)
+
+        return cast(F, call_async if inspect.iscoroutinefunction(method) else call)
 
     return decorate
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Self
 
-from . import _indexes, _keyspaces, _wire
+from . import _filters, _indexes, _keyspaces, _wire
 from ._arguments import operation, token_bytes
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
@@ -16,10 +16,10 @@ from ._endpoint import SharedState
 from ._errors import invalid, naming
 from ._keyspaces import KeyspaceInfo, KeyspaceSpec
 from ._lock import AsyncLock
-from ._operations import WITHOUT_FIELDS, AsyncOperations, partition_key
+from ._operations import AsyncOperations
 from ._router import RegionalHome, Router
 from ._session_state import TOKEN_BYTES_MAX, SessionState
-from ._signatures import checked
+from ._signatures import OMITTED, checked
 from ._types import (
     ConsumerStatus,
     Data,
@@ -36,8 +36,6 @@ from ._types import (
 )
 from .generated import admin_pb2
 from .generated import kv_pb2 as pb
-
-_WITHOUT_KEY = {"key": "follows every partition key"}
 
 
 class AsyncSession(AsyncOperations):
@@ -178,19 +176,19 @@ class AsyncClient(AsyncOperations):
         with naming("lock", keyspace, encoded):
             return AsyncLock(self._core, keyspace, encoded, lease, owner, wait)
 
-    @operation(if_none=_WITHOUT_KEY | WITHOUT_FIELDS)
+    @operation()
     def changes(
         self,
         keyspace: str,
-        key: Data | None = None,
+        key: Data = OMITTED,
         *,
-        sort_prefix: Data = b"",
-        key_prefix: Data = b"",
+        sort_prefix: Data = OMITTED,
+        key_prefix: Data = OMITTED,
         start: Start = "now",
         cursor: str | None = None,
-        level: StreamLevel = "eventual",
+        level: StreamLevel | None = None,
         current_only: bool = False,
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         ends: bool = False,
         without_parts: bool = False,
@@ -204,6 +202,7 @@ class AsyncClient(AsyncOperations):
         Args:
             start: Starts `"now"`, with the existing `"rows"`, or at a time.
             cursor: Resumes after the page that had this cursor. It takes precedence over `start`.
+            level: The level of the stream. By default, it reports the writes of every level as they reach the node.
             current_only: Omits changes that lost to a concurrent write or have been overwritten.
             fields: Limits the changes to these fields. A value that is not a JSON object is `withheld`.
             keys_only: Omits the values.
@@ -216,9 +215,9 @@ class AsyncClient(AsyncOperations):
         """
         request = pb.ChangesRequest(
             keyspace=keyspace,
-            key=partition_key(key),
-            sort_prefix=to_bytes(sort_prefix),
-            key_prefix=to_bytes(key_prefix),
+            key=_filters.encode(key, "key"),
+            sort_prefix=_filters.encode(sort_prefix, "sort_prefix"),
+            key_prefix=_filters.encode(key_prefix, "key_prefix"),
             current_only=current_only,
             keys_only=bool(keys_only),
             ends=ends,
@@ -234,17 +233,17 @@ class AsyncClient(AsyncOperations):
             request.cursor = cursor
         return AsyncChanges(self._core, request, level, resets=False, retry=retry)
 
-    @operation(if_none=_WITHOUT_KEY | WITHOUT_FIELDS)
+    @operation()
     def watch(
         self,
         keyspace: str,
-        key: Data | None = None,
+        key: Data = OMITTED,
         *,
-        sort_prefix: Data = b"",
-        key_prefix: Data = b"",
+        sort_prefix: Data = OMITTED,
+        key_prefix: Data = OMITTED,
         cursor: str | None = None,
-        level: StreamLevel = "eventual",
-        fields: Iterable[str] | None = None,
+        level: StreamLevel | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         without_parts: bool = False,
         writers_only: bool = False,
@@ -260,13 +259,14 @@ class AsyncClient(AsyncOperations):
         """
         stream = self.changes(
             keyspace,
-            *(() if key is None else (key,)),
+            key,
             sort_prefix=sort_prefix,
             key_prefix=key_prefix,
             start="rows",
             cursor=cursor,
             level=level,
             current_only=True,
+            fields=fields,
             keys_only=keys_only,
             ends=level != "strong",
             without_parts=without_parts,
@@ -274,12 +274,11 @@ class AsyncClient(AsyncOperations):
             order_by_key=order_by_key,
             slice=slice,
         )
-        stream._request.options.MergeFrom(_wire.field_options(fields))
         return AsyncChanges(self._core, stream._request, level, resets=True, retry=retry)
 
-    @operation(if_none=WITHOUT_FIELDS)
+    @operation()
     def consumer(
-        self, keyspace: str, name: str, *, ack_timeout: Duration = 30.0, fields: Iterable[str] | None = None
+        self, keyspace: str, name: str, *, ack_timeout: Duration = 30.0, fields: Iterable[str] = OMITTED
     ) -> AsyncConsumer:
         """Returns a worker for an existing consumer. A change that it does not acknowledge in time has failed.
 
@@ -294,7 +293,7 @@ class AsyncClient(AsyncOperations):
         name: str,
         *,
         start: Start = "now",
-        key_prefix: Data = b"",
+        key_prefix: Data = OMITTED,
         level: StreamLevel | None = None,
         current_only: bool = False,
         without_parts: bool = False,
@@ -310,7 +309,7 @@ class AsyncClient(AsyncOperations):
         """
         spec = pb.ConsumerSpec(
             keyspace=keyspace,
-            key_prefix=to_bytes(key_prefix),
+            key_prefix=_filters.encode(key_prefix, "key_prefix"),
             level=_wire.encode_level(level),
             current_only=current_only,
             without_parts=without_parts,
@@ -350,9 +349,11 @@ class AsyncClient(AsyncOperations):
     async def create_keyspaces(self, keyspaces: Iterable[KeyspaceSpec]) -> None:
         """Creates the keyspaces that do not exist yet, all or none. Many instances can call this at the same time.
 
-        A keyspace that exists with other settings causes `CHANGE_REFUSED`. Creating a dropped keyspace restores its
-        data. Like the other changes of keyspaces, the call is retried until the client's timeout, and its last attempt
-        can take 30 s. You can repeat it after any error.
+        A keyspace that exists with other settings causes `CHANGE_REFUSED`. So does a dropped keyspace whose data is
+        still kept: purge it first, or restore it with `hansa keyspace undrop`.
+
+        Like the other changes of keyspaces, the call is retried until the client's timeout, and its last attempt can
+        take 30 s. You can repeat it after any error.
         """
         create = map(_keyspaces.definition, _keyspaces.listed(AsyncClient.create_keyspaces, "keyspaces", keyspaces))
         await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(create=list(create)))
@@ -370,7 +371,7 @@ class AsyncClient(AsyncOperations):
 
     @operation()
     async def drop_keyspaces(self, names: Iterable[str]) -> None:
-        """Drops keyspaces, and ignores names that do not exist. The cluster keeps their data for 24 hours."""
+        """Drops keyspaces, and ignores names that do not exist. `hansa keyspace undrop` can undo this for 24 hours."""
         names = _keyspaces.listed(AsyncClient.drop_keyspaces, "names", names)
         await _keyspaces.change(self._core, admin_pb2.ChangeKeyspacesRequest(drop=names))
 
@@ -388,7 +389,7 @@ class AsyncClient(AsyncOperations):
         *,
         match: Sequence[IndexField] = (),
         order: Sequence[IndexField] = (),
-        key_prefix: Data = b"",
+        key_prefix: Data = OMITTED,
         map_field: str | None = None,
         unique: bool = False,
         require_json: bool = False,
@@ -408,21 +409,18 @@ class AsyncClient(AsyncOperations):
             key_prefix: Limits the index to partition keys with this prefix.
             map_field: In a map keyspace, the name of the indexed register field.
             unique: Makes a write raise NotUniqueError if another row has the same `match` fields. It needs a
-                `strong_only` register keyspace. Uniqueness is guaranteed once the index is ready.
-            require_json: Makes a write raise InvalidError if its value is not valid JSON, such as the `NaN` that
-                `json.dumps` writes. Otherwise such a row is not checked for uniqueness. It needs `unique`. To add it
-                to an existing index, create the index again.
-            require_types: Makes a write raise InvalidError if a field of the index has another type or exceeds its
-                size limit, such as a JSON number in a string field. Otherwise such a row is not checked for
-                uniqueness. A field may still be absent or `null`. It needs `unique`. To add it to an existing index,
-                create the index again.
+                `strong_only` register keyspace. Uniqueness is guaranteed once the index is ready. A write that the
+                index cannot check raises InvalidError: its value is not valid JSON, such as the `NaN` that `json.dumps`
+                writes, or a field has another type or exceeds its size limit. A field may be absent or `null`.
+            require_json: States the default of a unique index, and needs `unique`.
+            require_types: Like `require_json`.
             order_unencrypted: With encryption at rest, confirms that `order` fields from values, and hashes of unique
                 values, are stored unencrypted.
         """
         spec = pb.IndexSpec(
             match=_indexes.encode_fields(match, "match"),
             order=_indexes.encode_fields(order, "order"),
-            key_prefix=to_bytes(key_prefix),
+            key_prefix=_filters.encode(key_prefix, "key_prefix"),
             map_field=map_field,
             unique=unique,
             require_json=require_json,
@@ -432,9 +430,9 @@ class AsyncClient(AsyncOperations):
         return await self._core.change_index(pb.IndexesRequest(keyspace=keyspace, name=name, create=spec), timeout)
 
     @operation()
-    async def list_indexes(self, keyspace: str = "", *, timeout: Duration | None = None) -> list[IndexInfo]:
+    async def list_indexes(self, keyspace: str = OMITTED, *, timeout: Duration | None = None) -> list[IndexInfo]:
         """Lists the indexes of a keyspace, or of all keyspaces, with their progress on each node."""
-        request = pb.PipeRequest(indexes=pb.IndexesRequest(keyspace=keyspace))
+        request = pb.PipeRequest(indexes=pb.IndexesRequest(keyspace=_filters.encode(keyspace, "keyspace").decode()))
         reply, _ = await self._core.read(request, None, timeout=timeout)
         return [_indexes.info(it) for it in reply.indexes.indexes]
 

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
-from . import _wire
+from . import _filters, _wire
 from ._arguments import operation
 from ._core import Core
-from ._errors import HansaError, invalid, name_call
+from ._errors import Applied, HansaError, invalid, name_call
 from ._retry import Effect
 from ._session_state import SessionState
-from ._signatures import checked
+from ._signatures import OMITTED, checked
 from ._types import Data, Duration, Field, Receipt, UnfinishedItem, WriteLevel, WriteOptions, to_bytes
 from .generated import kv_pb2 as pb
 
@@ -61,10 +61,10 @@ class BatchItem:
         return cls._new(key, sort, field, context, put=to_bytes(value), ttl_ms=ttl_ms, keep_ttl=bool(keep_ttl))
 
     @classmethod
-    @operation(if_none={"context": "deletes all siblings in a multi keyspace"})
-    def delete(cls, key: Data, *, sort: Data = b"", field: Field | None = None, context: bytes | None = None) -> Self:
+    @operation()
+    def delete(cls, key: Data, *, sort: Data = b"", field: Field | None = None, context: bytes = OMITTED) -> Self:
         """Deletes a register, siblings, or the observed increments of a counter."""
-        return cls._new(key, sort, field, context, delete=True)
+        return cls._new(key, sort, field, _filters.encode_exact(context), delete=True)
 
     @classmethod
     @checked
@@ -124,7 +124,7 @@ class BatchItemResult:
 
 @dataclass(frozen=True, kw_only=True)
 class BatchWriteResult:
-    """The outcomes of a batch, some or all of whose items may have failed."""
+    """The outcomes of a batch. It can have failed items only after `raise_on_failure=False`."""
 
     results: tuple[BatchItemResult | HansaError, ...]
     """One result or error for each item, in order."""
@@ -136,6 +136,39 @@ class BatchWriteResult:
     """
     receipt: Receipt
     """The combined receipt of the applied items: their weakest level, and the regions that have stored all of them."""
+
+
+class BatchWriteError(HansaError):
+    """Some or all items of a batch have failed. `results`, `failures` and `receipt` are as in a `BatchWriteResult`.
+
+    `reason` is that of the first failed item. `applied` is `no` only if no item was or may have been applied.
+    Otherwise, do not send the whole batch again: retry the items in `failures`.
+    """
+
+    results: tuple[BatchItemResult | HansaError, ...]
+    failures: dict[int, HansaError]
+    receipt: Receipt
+
+    @property
+    def temporary(self) -> bool:
+        """Whether nothing was applied and every item may succeed later."""
+        return self.applied == "no" and all(it.temporary for it in self.failures.values())
+
+
+def to_error(result: BatchWriteResult) -> BatchWriteError:
+    failures, count = result.failures, len(result.results)
+    position, first = min(failures.items())
+    unknown = sum(it.applied == "maybe" for it in failures.values())
+    applied: Applied = "maybe" if unknown or len(failures) < count else "no"
+    message = (
+        f"{len(failures)} of {count} items failed ({count - len(failures)} applied, {unknown} unknown), "
+        f"so handle each item in the error's `failures`; the first is item {position}: {first.message}"
+    )
+    error = BatchWriteError(first.reason, message, applied)
+    error.results, error.failures, error.receipt = result.results, failures, result.receipt
+    error.endpoint, error.attempts = first.endpoint, first.attempts
+    error.retry_after = max(it.retry_after or 0 for it in failures.values()) or None
+    return error
 
 
 async def send(

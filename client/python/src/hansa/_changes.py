@@ -36,7 +36,7 @@ class AsyncChanges:
     """
 
     def __init__(
-        self, core: Core, request: pb.ChangesRequest, level: StreamLevel, *, resets: bool, retry: bool
+        self, core: Core, request: pb.ChangesRequest, level: StreamLevel | None, *, resets: bool, retry: bool
     ) -> None:
         self._core = core
         self._request = request

@@ -35,9 +35,7 @@ class AsyncConsumer:
     `run` calls a handler for each change. Alternatively, iterate over batches of deliveries, and `ack` each delivery.
     """
 
-    def __init__(
-        self, core: Core, keyspace: str, name: str, ack_timeout: Duration, fields: Iterable[str] | None = None
-    ) -> None:
+    def __init__(self, core: Core, keyspace: str, name: str, ack_timeout: Duration, fields: Iterable[str]) -> None:
         self._options = _wire.field_options(fields)
         self._core = core
         self._keyspace = keyspace

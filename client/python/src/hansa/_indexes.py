@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from typing import Any, SupportsIndex
 
+from . import _filters
 from ._errors import invalid
+from ._signatures import OMITTED
 from ._types import IndexField, IndexInfo, IndexNode, IndexValue, IndexVerification, StartAfter, to_bytes
 from .generated import kv_pb2 as pb
 
@@ -36,6 +38,15 @@ def encode_values(values: IndexValue | Sequence[IndexValue], name: str) -> list[
     if isinstance(values, str | bytes | bytearray | memoryview) or not isinstance(values, Sequence):
         return [encode_value(values, name)]
     return [encode_value(it, name) for it in values]
+
+
+def encode_filter(values: IndexValue | Sequence[IndexValue], name: str) -> list[bytes]:
+    """Encodes the values that a query requires. An empty string is a value, but an empty list would match all rows."""
+    if values is OMITTED:
+        return []
+    if not (encoded := encode_values(values, name)):
+        raise _filters.missing(name)
+    return encoded
 
 
 def encode_start(start: StartAfter | None) -> pb.StartAfter | None:

@@ -11,7 +11,7 @@ from . import _admin, _wire
 from ._clock import monotonic
 from ._core import Core
 from ._endpoint import Endpoint
-from ._errors import HansaError, IndeterminateError, UnreachableError, unreachable
+from ._errors import HansaError, IndeterminateError, UnreachableError, invalid, unreachable
 from ._signatures import check_types
 from ._timers import TimeLimit, wait_for_event
 from ._types import Duration
@@ -27,21 +27,29 @@ RETRY_PAUSE = 0.25
 KeyspaceType: TypeAlias = Literal["register", "counter", "quota", "set", "distinct", "multi", "map", "bundle"]
 
 
+class _AllRegions(tuple[str, ...]):
+    """The type of an omitted `regions`, which differs from an empty list."""
+
+
+_ALL_REGIONS = _AllRegions()
+
+
 @dataclass(frozen=True)
 class KeyspaceSpec:
     """The definition of a keyspace, with the settings of a topology file.
 
-    An omitted setting has its default in a new keyspace, and is not compared with an existing keyspace.
+    An omitted setting has its default in a new keyspace, and is not compared with an existing keyspace. The default
+    level is the strongest that the type and the quorum allow, and a keyspace gets up to three replicas.
     """
 
     name: str
     type: KeyspaceType
     _: KW_ONLY
     ttl: Duration | None = None
-    default_level: Literal["eventual", "session", "strong"] | None = None
+    default_level: Literal["eventual", "session", "regional", "strong"] | None = None
     mixing: Literal["strong_wins", "strong_only"] | None = None
     quorum: Literal["global", "region"] | None = None
-    regions: Sequence[str] = ()
+    regions: Sequence[str] = _ALL_REGIONS
     replicas: int | None = None
     shards: int | None = None
 
@@ -49,6 +57,10 @@ class KeyspaceSpec:
         check_types("KeyspaceSpec", KeyspaceSpec, vars(self))
         if isinstance(self.regions, str):
             raise TypeError("KeyspaceSpec(): `regions` must be a list of names, not a single name")
+        if not self.regions and not isinstance(self.regions, _AllRegions):
+            raise invalid(
+                "`regions` is empty: name at least one region, or omit `regions` to use all regions", "regions"
+            )
 
 
 @dataclass(frozen=True, kw_only=True)

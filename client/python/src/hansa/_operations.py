@@ -7,7 +7,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, TypeVar, Unpack, cast
 
-from . import _batch, _indexes, _wire
+from . import _batch, _filters, _indexes, _wire
 from ._arguments import operation, token_bytes
 from ._atomic import Atomic
 from ._batch import BatchItem, BatchWriteResult
@@ -16,7 +16,7 @@ from ._errors import HansaError, IndeterminateError, InvalidError, invalid
 from ._pages import AsyncItems, AsyncPages
 from ._retry import Effect
 from ._session_state import SessionState
-from ._signatures import check_types, checked
+from ._signatures import OMITTED, check_types, checked
 from ._transact import AsyncTransact
 from ._transaction import AsyncTransaction, Runs
 from ._types import (
@@ -47,8 +47,6 @@ from .generated import kv_pb2 as pb
 
 T = TypeVar("T")
 
-WITHOUT_FIELDS = {"fields": "reads all fields"}
-
 
 def _row(keyspace: str, key: Data, sort: Data, field: Field | None) -> dict[str, Any]:
     """Returns the request fields that identify a row."""
@@ -57,18 +55,6 @@ def _row(keyspace: str, key: Data, sort: Data, field: Field | None) -> dict[str,
 
 def _optional(data: Data | None) -> bytes | None:
     return None if data is None else to_bytes(data)
-
-
-def partition_key(key: Data | None) -> bytes:
-    """Encodes an optional filter. The protocol would read an empty key as a request for the whole keyspace."""
-    return b"" if key is None else _required_key(key)
-
-
-def _required_key(key: Data | None) -> bytes:
-    encoded = _optional(key)
-    if not encoded:
-        raise invalid("`key` is missing or empty: pass a partition key of 1 to 4096 bytes", "key")
-    return encoded
 
 
 def _check_applied(request: pb.PipeRequest, reply: pb.PipeReply) -> None:
@@ -88,6 +74,11 @@ def _check_applied(request: pb.PipeRequest, reply: pb.PipeReply) -> None:
 class AsyncOperations:
     """Reads and writes. A row is identified by `key`, an optional `sort` key and, in a map, a `field`.
 
+    A call without `level` uses the keyspace's level, unless its description or its session says otherwise.
+
+    To leave a filter or a bound out, omit the argument. None is an error, and so is an empty value that would match
+    everything.
+
     `fields` limits a read to these fields of a map, or to these top-level members of a register that holds a JSON
     object. For any other value of a register, a get fails with `NOT_JSON_OBJECT`, and a scan marks the row `withheld`.
     """
@@ -96,7 +87,7 @@ class AsyncOperations:
         self._core = core
         self._session = session
 
-    @operation(ReadOptions, if_none=WITHOUT_FIELDS)
+    @operation(ReadOptions)
     async def get(
         self,
         keyspace: str,
@@ -105,7 +96,7 @@ class AsyncOperations:
         sort: Data = b"",
         field: Field | None = None,
         unless_etag: bytes = b"",
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         **options: Unpack[ReadOptions],
     ) -> GetResult:
         """Reads one row. An absent row is not an error.
@@ -121,13 +112,13 @@ class AsyncOperations:
         fence = row.header.fence or None
         return GetResult(found=row.found, fence=fence, unchanged=unchanged, receipt=receipt, **_wire.content(row))
 
-    @operation(ReadOptions, if_none=WITHOUT_FIELDS)
+    @operation(ReadOptions)
     async def batch_get(
         self,
         keyspace: str,
         keys: Iterable[Data | tuple[Data, Data]],
         *,
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         **options: Unpack[ReadOptions],
     ) -> BatchResult:
         """Reads 1 to 100 rows, each given as `key` or `(key, sort)`. The result is not a snapshot."""
@@ -169,15 +160,15 @@ class AsyncOperations:
         reply, receipt = await self._core.read(pb.PipeRequest(overlap=body), self._session, **options)
         return OverlapResult(common=reply.overlap.common, receipt=receipt)
 
-    @operation(RangeOptions, if_none=WITHOUT_FIELDS)
+    @operation(RangeOptions)
     def query(
         self,
         keyspace: str,
         key: Data,
         *,
-        sort_prefix: Data = b"",
+        sort_prefix: Data = OMITTED,
         start_after: StartAfter | None = None,
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -189,27 +180,25 @@ class AsyncOperations:
         """
         body = pb.ScanRequest(
             keyspace=keyspace,
-            key=_required_key(key),
-            sort_prefix=to_bytes(sort_prefix),
+            key=_filters.required_key(key),
+            sort_prefix=_filters.encode(sort_prefix, "sort_prefix"),
             start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),
         )
         return self._rows("query", body, keys_only, page_token, options)
 
-    @operation(
-        RangeOptions, if_none={"key": "reads every partition key, whereas `query` requires a key", **WITHOUT_FIELDS}
-    )
+    @operation(RangeOptions)
     def scan(
         self,
         keyspace: str,
-        key: Data | None = None,
+        key: Data = OMITTED,
         *,
-        sort_prefix: Data = b"",
-        key_prefix: Data = b"",
+        sort_prefix: Data = OMITTED,
+        key_prefix: Data = OMITTED,
         start_after: StartAfter | None = None,
         slice: tuple[int, int] = (0, 1),
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -224,9 +213,9 @@ class AsyncOperations:
         """
         body = pb.ScanRequest(
             keyspace=keyspace,
-            key=partition_key(key),
-            sort_prefix=to_bytes(sort_prefix),
-            key_prefix=to_bytes(key_prefix),
+            key=_filters.encode(key, "key"),
+            sort_prefix=_filters.encode(sort_prefix, "sort_prefix"),
+            key_prefix=_filters.encode(key_prefix, "key_prefix"),
             start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),
@@ -234,18 +223,18 @@ class AsyncOperations:
         _wire.set_slice(body, slice[0], slice[1])
         return self._rows("scan", body, keys_only, page_token, options)
 
-    @operation(IndexRangeOptions, if_none=WITHOUT_FIELDS)
+    @operation(IndexRangeOptions)
     def query_index(
         self,
         keyspace: str,
         index: str,
-        match: IndexValue | Sequence[IndexValue] = (),
+        match: IndexValue | Sequence[IndexValue] = OMITTED,
         *,
-        order: IndexValue | Sequence[IndexValue] = (),
-        prefix: Data = b"",
+        order: IndexValue | Sequence[IndexValue] = OMITTED,
+        prefix: Data = OMITTED,
         duplicates: bool = False,
         start_after: StartAfter | None = None,
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -256,8 +245,8 @@ class AsyncOperations:
         Until the existing rows are indexed, a page fails with the temporary error `INDEX_BUILDING`.
 
         Args:
-            match: One value for each `match` field. A single value needs no list. Without values, the query lists all
-                indexed rows. If the index has `match` fields, that has the order and the cost of a scan.
+            match: One value for each `match` field. A single value needs no list. If you omit it, the query lists
+                all indexed rows. If the index has `match` fields, that has the order and the cost of a scan.
             order: Values for the leading `order` fields. `prefix` and the bounds apply to the next field.
             duplicates: Returns only the duplicates of a unique index: of the rows with equal `match` fields, all
                 except one. It does not allow `limit`, `keys_only` or a count.
@@ -265,28 +254,27 @@ class AsyncOperations:
         body = pb.QueryIndexRequest(
             keyspace=keyspace,
             index=index,
-            match=_indexes.encode_values(match, "match"),
-            order=_indexes.encode_values(order, "order"),
-            prefix=to_bytes(prefix),
+            match=_indexes.encode_filter(match, "match"),
+            order=_indexes.encode_filter(order, "order"),
+            prefix=_filters.encode(prefix, "prefix"),
             duplicates=duplicates,
             start_after=_indexes.encode_start(start_after),
             page_size=page_size,
             options=_wire.field_options(fields),
         )
         encoded = {
-            name: _indexes.encode_value(it, name) if name in ("gte", "gt", "lte", "lt") and it is not None else it
-            for name, it in options.items()
+            name: _indexes.encode_value(it, name) if name in _filters.BOUNDS else it for name, it in options.items()
         }
         return self._rows("query_index", body, keys_only, page_token, cast(RangeOptions, encoded))
 
-    @operation(RangeOptions, if_none=WITHOUT_FIELDS)
+    @operation(RangeOptions)
     def fields(
         self,
         keyspace: str,
         key: Data,
         *,
         sort: Data = b"",
-        fields: Iterable[str] | None = None,
+        fields: Iterable[str] = OMITTED,
         keys_only: bool = False,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
@@ -295,7 +283,7 @@ class AsyncOperations:
         """Iterates over the fields of one map. A set field has one row for each element. Bounds apply to field names."""
         body = pb.ScanRequest(
             keyspace=keyspace,
-            key=_required_key(to_bytes(key)),
+            key=_filters.required_key(key),
             sort_prefix=to_bytes(sort),
             whole_sort=True,
             options=_wire.field_options(fields),
@@ -327,14 +315,16 @@ class AsyncOperations:
         self,
         keyspace: str,
         *,
-        key_prefix: Data = b"",
+        key_prefix: Data = OMITTED,
         limit: int | None = None,
         page_size: int = 100,
         page_token: bytes | str | None = b"",
         **options: Unpack[ReadOptions],
     ) -> AsyncItems[bytes]:
         """Iterates over the partition keys that have at least one row, shard by shard."""
-        body = pb.ScanRequest(keyspace=keyspace, key_prefix=to_bytes(key_prefix), page_size=page_size)
+        body = pb.ScanRequest(
+            keyspace=keyspace, key_prefix=_filters.encode(key_prefix, "key_prefix"), page_size=page_size
+        )
         request, ranged = pb.PipeRequest(scan=body), cast(RangeOptions, {**options, "limit": limit})
 
         def pages(token: bytes | str | None) -> AsyncPages[bytes]:
@@ -425,7 +415,7 @@ class AsyncOperations:
         body.keep_ttl = bool(keep_ttl)
         return await self._write(pb.PipeRequest(put=body), Effect.IDEMPOTENT, options)
 
-    @operation(WriteOptions, if_none={"context": "deletes all siblings in a multi keyspace"})
+    @operation(WriteOptions)
     async def delete(
         self,
         keyspace: str,
@@ -433,11 +423,11 @@ class AsyncOperations:
         *,
         sort: Data = b"",
         field: Field | None = None,
-        context: bytes | None = None,
+        context: bytes = OMITTED,
         **options: Unpack[WriteOptions],
     ) -> WriteResult:
         """Deletes a register, siblings, or the observed increments of a counter. An absent row is not an error."""
-        body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=_optional(context))
+        body = pb.DeleteRequest(**_row(keyspace, key, sort, field), context=_filters.encode_exact(context))
         return await self._write(pb.PipeRequest(delete=body), Effect.IDEMPOTENT, options)
 
     @operation(WriteOptions)
@@ -460,17 +450,14 @@ class AsyncOperations:
         return TouchResult(found=reply.touch.found, expires_at=_wire.time(reply.touch.expires_at_ms), receipt=receipt)
 
     # `repeat` passes this check, so that the method can explain why it does not take one.
-    @operation(
-        WriteOptions,
-        if_none={"sort": "is not limited to one sort key", "field": "is not limited to one field"},
-    )
+    @operation(WriteOptions)
     async def clear(
         self,
         keyspace: str,
         key: Data,
         *,
-        sort: Data | None = None,
-        field: Field | None = None,
+        sort: Data = OMITTED,
+        field: Field = OMITTED,
         **options: Unpack[ClearOptions],
     ) -> ClearResult:
         """Deletes all rows of a partition key. With `sort`, deletes one set or map, and with `field`, one set field.
@@ -481,7 +468,10 @@ class AsyncOperations:
         if "repeat" in options:
             raise invalid("`clear` has no request ID: call it again without `repeat`", "repeat")
         body = pb.ClearRequest(
-            keyspace=keyspace, key=to_bytes(key), sort=_optional(sort), field=_wire.encode_field(field)
+            keyspace=keyspace,
+            key=_filters.required_key(key),
+            sort=_filters.encode_exact(sort),
+            field=_wire.encode_field(field),
         )
         deleted = 0
         while True:
@@ -615,9 +605,17 @@ class AsyncOperations:
 
     @operation(WriteOptions)
     async def batch_write(
-        self, keyspace: str, items: Iterable[BatchItem], **options: Unpack[WriteOptions]
+        self,
+        keyspace: str,
+        items: Iterable[BatchItem],
+        *,
+        raise_on_failure: bool = True,
+        **options: Unpack[WriteOptions],
     ) -> BatchWriteResult:
-        """Makes 1 to 1000 independent writes. The batch is not atomic, so check `failures` of the result.
+        """Makes 1 to 1000 independent writes. The batch is not atomic.
+
+        If any item fails, also on its condition, the call raises BatchWriteError with the result of each item. With
+        `raise_on_failure=False`, it returns those results instead, and you must check `failures`.
 
         The items must total less than 4 MiB, and must change different rows unless they are increments. If any item has
         a condition, the default level is strong. The client retries the call, but does not retry failed items.
@@ -626,7 +624,10 @@ class AsyncOperations:
         """
         listed = list(items)
         check_types("batch_write", inspect.unwrap(AsyncOperations.batch_write), {"items": listed})
-        return await _batch.send(self._core, self._session, keyspace, listed, options)
+        result = await _batch.send(self._core, self._session, keyspace, listed, options)
+        if result.failures and raise_on_failure:
+            raise _batch.to_error(result)
+        return result
 
     @checked
     def transact(self) -> AsyncTransact:

@@ -22,7 +22,7 @@ RETURN_EVERY = 60
 class Prober:
     """Selects the node for each call of one stream."""
 
-    def __init__(self, level: StreamLevel) -> None:
+    def __init__(self, level: StreamLevel | None) -> None:
         self.is_probing = False
         self._level = level
         self._moved_to: str | None = None

@@ -12,6 +12,15 @@ from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
+class _Omitted:
+    def __repr__(self) -> str:
+        return "<omitted>"
+
+
+OMITTED: Any = _Omitted()
+"""The default of an argument that narrows a call. A variable that lacks its value cannot be mistaken for it."""
+
 _CONDITION = "use `cas` for a conditional write or delete, or the `if_` methods of an `Item` or a `BatchItem`"
 _RANGE = "to work on a range of rows, list them with `query`"
 # Advice for an option that belongs to another call.
@@ -27,7 +36,7 @@ _ADVICE = {
 # The types that an argument accepts besides those in its annotation. `CALL.ARGUMENT` applies to one call.
 _TOLERATED: dict[str, type] = {
     **dict.fromkeys(("keyspace", "name", "cursor", "dead_letters", "traceparent", "token_file", "why"), bytes),
-    **dict.fromkeys(("page_size", "at_least", "unless_etag", "wishes", "pull.limit", "Failed.why"), NoneType),
+    **dict.fromkeys(("page_size", "unless_etag", "wishes", "pull.limit", "Failed.why"), NoneType),
     **dict.fromkeys(("descending", "current_only", "ends", "without_parts"), NoneType),
     **dict.fromkeys(("if_absent", "keys_only", "retry", "discover", "stay_in_region", "owner"), object),
     # This call raises an InvalidError.
@@ -121,10 +130,11 @@ class Signature:
         named = [it for it in inspect.signature(method).parameters.values() if it.kind is not it.VAR_KEYWORD][1:]
         self._positional = [it.name for it in named if it.kind is it.POSITIONAL_OR_KEYWORD]
         self._required = [it.name for it in named if it.default is it.empty]
+        self.omittable = [it.name for it in named if it.default is OMITTED]
         self._keywords = [*(it.name for it in named), *(options.__annotations__ if options else ())]
 
     def bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Checks the arguments, of which the first is `self`. Returns the others by name."""
+        """Checks the names and the number of the arguments, of which the first is `self`. Returns the others by name."""
         name, positional = self.name, self._positional
         for keyword in kwargs:
             if keyword not in self._keywords:
@@ -140,10 +150,12 @@ class Signature:
         given |= kwargs
         if missing := next((it for it in self._required if it not in given), None):
             raise TypeError(f"{name}() is missing the argument `{missing}`")
-        check_types(name, self._method, given)
+        return {name: it for name, it in given.items() if it is not OMITTED}
+
+    def check_types(self, given: Mapping[str, object]) -> None:
+        check_types(self.name, self._method, given)
         if self._options:
-            check_types(name, self._options, kwargs)
-        return given
+            check_types(self.name, self._options, given)
 
 
 def checked(method: F) -> F:
@@ -152,12 +164,12 @@ def checked(method: F) -> F:
 
     @functools.wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
-        signature.bind(args, kwargs)
+        signature.check_types(signature.bind(args, kwargs))
         return method(*args, **kwargs)
 
     @functools.wraps(method)
     async def call_async(*args: Any, **kwargs: Any) -> Any:
-        signature.bind(args, kwargs)
+        signature.check_types(signature.bind(args, kwargs))
         return await method(*args, **kwargs)
 
     return cast(F, call_async if inspect.iscoroutinefunction(method) else call)

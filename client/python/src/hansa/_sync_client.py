@@ -9,9 +9,8 @@ import functools
 import os
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
-from ._arguments import Operation
 from ._async_client import AsyncClient, AsyncSession
 from ._changes import AsyncChanges
 from ._consumer import AsyncConsumer
@@ -30,7 +29,6 @@ from ._types import ChangePage, Delivery, Duration, EndpointInfo, Page, Transact
 
 P = ParamSpec("P")
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Wrapper:
@@ -39,34 +37,26 @@ class _Wrapper:
         self._inner = inner
 
 
-def _unchecked(method: F) -> tuple[F, Callable[[Any], Any]]:
-    """Separates a method from its checks. They must run in the caller's thread, so that a warning names the caller."""
-    operation: Operation | None = getattr(method, "_operation", None)
-    return (cast(F, operation.method), operation.wrap) if operation else (method, lambda it: it)
-
-
 def _blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[_Wrapper, P], T]:
     """Turns a coroutine method into a blocking method with the same signature and documentation."""
-    method, check = _unchecked(method)
 
     @functools.wraps(method)
     def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._thread.call(lambda: method(self._inner, *args, **kwargs))
 
-    return cast("Callable[Concatenate[_Wrapper, P], T]", check(call))
+    return call
 
 
 def _wrapping(
     method: Callable[Concatenate[Any, P], Any], wrapper: Callable[[LoopThread, Any], T]
 ) -> Callable[Concatenate[_Wrapper, P], T]:
     """Adapts a method that only constructs an object, so that it returns the object's blocking wrapper."""
-    method, check = _unchecked(method)
 
     @functools.wraps(method)
     def call(self: _Wrapper, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return wrapper(self._thread, method(self._inner, *args, **kwargs))
 
-    return cast("Callable[Concatenate[_Wrapper, P], T]", check(call))
+    return call
 
 
 def _iterating(method: Callable[Concatenate[Any, P], AsyncItems[T]]) -> Callable[Concatenate[_Wrapper, P], Items[T]]:

@@ -98,7 +98,7 @@ class Databases:
             self._has_turn = True
             test.callback(setattr, self, "_has_turn", False)
         topology = client._thread.call(lambda: _keyspaces.topology(client._inner._core))
-        # Creating a dropped keyspace would restore its data.
+        # The cleanup would purge the data that a dropped keyspace still has.
         existing = {it.name for it in topology.keyspaces} | {it.name for it in topology.dropped}
         if taken := sorted(existing.intersection(names)):
             raise invalid(

@@ -62,12 +62,15 @@ class Item:
 
     @checked
     def add(self, by: int) -> Self:
-        """Adds `by`, which may be negative, to a decimal integer. An absent value counts as 0."""
+        """Adds `by`, which may be negative, to a decimal integer. An absent value counts as 0.
+
+        The row keeps its expiry, unless the item has a `ttl`.
+        """
         return self._change(add=by)
 
     @checked
     def ttl(self, ttl: Duration | None) -> Self:
-        """Sets the time to live of the value that `put` or `add` writes. None selects the keyspace's default."""
+        """Sets the time to live of the value that `put` or `add` writes. None is the same as not calling this."""
         self._message.ttl_ms = _wire.ttl_ms(ttl)
         return self
 
@@ -185,7 +188,10 @@ class Builder:
         ttl: Duration | None = None,
         keep_ttl: bool = False,
     ) -> Self:
-        """Adds an item that adds to a decimal integer without a condition."""
+        """Adds an item that adds to a decimal integer without a condition. Without `ttl`, the row keeps its expiry.
+
+        With both `ttl` and `keep_ttl`, `ttl` applies only if the row is absent.
+        """
         return self.item(Item(keyspace, key, sort=sort, field=field).add(by).ttl(ttl).keep_ttl(keep_ttl))
 
     @checked

@@ -158,10 +158,10 @@ class ReadOptions(TypedDict, total=False):
 class RangeOptions(ReadOptions, total=False):
     """The keyword arguments of `query`, `scan`, `members` and `fields`. Bounds compare bytes."""
 
-    gte: Data | None
-    gt: Data | None
-    lte: Data | None
-    lt: Data | None
+    gte: Data
+    gt: Data
+    lte: Data
+    lt: Data
     descending: bool
     limit: int | None
 
@@ -169,10 +169,10 @@ class RangeOptions(ReadOptions, total=False):
 class IndexRangeOptions(ReadOptions, total=False):
     """The keyword arguments of `query_index`. Bounds compare values by the type of their field."""
 
-    gte: IndexValue | None
-    gt: IndexValue | None
-    lte: IndexValue | None
-    lt: IndexValue | None
+    gte: IndexValue
+    gt: IndexValue
+    lte: IndexValue
+    lt: IndexValue
     descending: bool
     limit: int | None
 

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, cast, get_args
 
-from . import _errors
+from . import _errors, _filters
 from ._errors import HansaError, InternalError, invalid
+from ._signatures import OMITTED
 from ._types import (
     Change,
     ConsumerSlice,
@@ -99,31 +100,33 @@ def encode_wishes(wishes: Sequence[Wish]) -> list[pb.Wish]:
 
 
 def encode_field(field: Field | None) -> pb.Field | None:
-    if field is None:
+    if field is None or field is OMITTED:
         return None
     if field.type not in get_args(FieldType):
         raise invalid(f"`{field.type}` is not a field type: use register, counter, set or flag", "field")
     return pb.Field(**{field.type: field.name})
 
 
-def field_options(fields: Iterable[str] | None) -> pb.RequestOptions:
+def field_options(fields: Iterable[str]) -> pb.RequestOptions:
     """Returns the options that limit a read to `fields`."""
-    if fields is None:
+    if fields is OMITTED:
         return pb.RequestOptions()
     # A string is an iterable of letters.
     names = None if isinstance(fields, str) else list(fields)
     if names is None or not all(isinstance(it, str) for it in names):
         raise invalid('`fields` must be a list of strings, such as ["town"]', "fields")
-    # The protocol would read an empty list as all fields.
     if not names:
-        raise invalid("`fields` is empty: name at least one field, or omit `fields`", "fields")
+        raise _filters.missing("fields")
     return pb.RequestOptions(fields=names)
 
 
 def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range | None, ReadOptions]:
     """Separates the range from the other options. An empty range is None, which older nodes can also serve."""
     rest: dict[str, Any] = dict(options)
-    bounds = {name: to_bytes(it) for name in ("gte", "gt", "lte", "lt") if (it := rest.pop(name, None)) is not None}
+    bounds = {name: to_bytes(rest.pop(name)) for name in _filters.BOUNDS if name in rest}
+    # The other bounds exclude some rows even if they are empty.
+    if bounds.get("gte") == b"":
+        raise _filters.missing("gte")
     for inclusive, exclusive in (("gte", "gt"), ("lte", "lt")):
         if inclusive in bounds and exclusive in bounds:
             raise invalid(f"both `{inclusive}` and `{exclusive}` are set: pass only one of them", exclusive)
