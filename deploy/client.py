@@ -299,7 +299,7 @@ def follow(first: Endpoint, second: Endpoint, run: str) -> None:
     where = {"keyspace": "profiles", "key": f"{run}/followed".encode()}
     cursor, written = next(changes([first], **where)).cursor, [b"one", b"two", b"three"]
     for value in written:
-        first.call("Put", **where, value=value)
+        first.call("Put", **where, value=value, options={"level": first.service.level("eventual")})
     told: list[bytes] = []
     for reply in itertools.islice(changes([second, first], **where, cursor=cursor), 8):
         told += [change.value for change in reply.changes]

@@ -16,7 +16,7 @@ PRICES = {"cup": 8, "tea": 5, "teapot": 30}
 CART_NOTICE = "notice: your latest changes may be missing from this cart, but you can continue shopping"
 KEYSPACES = [
     hansa.KeyspaceSpec("shop-emails", "register", mixing="strong_only"),
-    hansa.KeyspaceSpec("shop-carts", "set", ttl=timedelta(days=7)),
+    hansa.KeyspaceSpec("shop-carts", "set", ttl=timedelta(days=7), default_level="eventual"),
     hansa.KeyspaceSpec("shop-stock", "register", mixing="strong_only"),
     hansa.KeyspaceSpec("shop-accounts", "register", mixing="strong_only"),
     hansa.KeyspaceSpec("shop-orders", "register", mixing="strong_only"),
@@ -113,7 +113,7 @@ def ship_oldest(session: hansa.Session) -> None:
     for order in session.query_index("shop-orders", "by-status", [RUN, "open"], level="strong"):
         shipped = json.dumps(json.loads(order.value or b"{}") | {"status": "shipped"})
         try:
-            session.cas("shop-orders", order.key, shipped, sort=order.sort, if_etag=order.etag)
+            session.cas("shop-orders", order.key, shipped, sort=order.sort, if_etag=order.etag, keep_ttl=True)
         except hansa.ConflictError:
             # Another worker has taken this order.
             continue
