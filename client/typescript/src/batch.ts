@@ -8,7 +8,7 @@ import type { Executed } from "./execute.js";
 import * as pb from "./generated/hansa/v1/kv_pb.js";
 import { serializable } from "./json.js";
 import { exactOptions } from "./options.js";
-import type { Bytes, Integer, Receipt, RowOptions, Written } from "./types.js";
+import type { Bytes, Integer, Receipt, RowOptions, WriteOptions, Written } from "./types.js";
 import * as wire from "./wire.js";
 
 /** The largest number of items in one `batchWrite`. */
@@ -32,17 +32,22 @@ export interface BatchItem extends RowOptions {
   ifEtag?: Uint8Array;
   ifValue?: Bytes;
   /** The time to live of the value that `put` writes, at least 1000. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
   /** Makes `put` keep the expiry of the value that it replaces. `ttlMs` then applies only if the row is absent. */
-  keepTtl?: boolean;
+  keepTtl?: boolean | undefined;
   /** In a multi keyspace, the etag of the read whose siblings `put` or `delete` replaces. */
   context?: Uint8Array;
+}
+
+export interface BatchWriteOptions extends WriteOptions {
+  /** With `false`, the call returns its results even if items have failed, and you must check `failures`. */
+  throwOnFailure?: boolean | undefined;
 }
 
 /** The result of an applied item of a batch. */
 export type ItemWritten = Omit<Written, "receipt">;
 
-/** The outcomes of a batch, some or all of whose items may have failed. */
+/** The outcomes of a batch. Only with `throwOnFailure: false` can it have failed items. */
 export interface BatchWritten {
   /** One result or error for each item, in order. */
   results: (ItemWritten | HansaError)[];
@@ -53,6 +58,48 @@ export interface BatchWritten {
   failures: { index: number; error: HansaError }[];
   /** The combined receipt of the applied items: their weakest level, and the regions that have stored all of them. */
   receipt: Receipt;
+}
+
+/**
+ * The error of a batch in which items have failed. It has the `reason` and `kind` of the first failed item, and `applied` is `no`
+ * only if no item can have been applied. To retry, send only the items in `failures`.
+ */
+export class BatchWriteError extends HansaError implements BatchWritten {
+  override readonly name = "BatchWriteError";
+  /** Private, so that logging the error does not print a thousand results. */
+  readonly #written: BatchWritten;
+
+  /** @internal */
+  constructor({ index, error }: BatchWritten["failures"][number], written: BatchWritten) {
+    const { results, failures } = written;
+    const unknown = failures.filter((it) => it.error.applied === "maybe").length;
+    const applied = results.length - failures.length;
+    const counts = [
+      `${failures.length} of ${results.length} items failed`,
+      ...(unknown > 0 ? [` (${unknown} with an unknown outcome)`] : []),
+      `, and ${applied} succeeded`,
+    ];
+    super({
+      ...error,
+      applied: applied + unknown > 0 ? "maybe" : "no",
+      description: `${counts.join("")}: see \`failures\` of this error; the first is item ${index}: ${error.description}`,
+      // The ID of one item must not be used to repeat the batch.
+      unfinished: undefined,
+    });
+    this.#written = written;
+  }
+
+  get results(): BatchWritten["results"] {
+    return this.#written.results;
+  }
+
+  get failures(): BatchWritten["failures"] {
+    return this.#written.failures;
+  }
+
+  get receipt(): Receipt {
+    return this.#written.receipt;
+  }
 }
 
 /** @internal */

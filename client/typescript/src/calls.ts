@@ -1,7 +1,7 @@
 // The boundary of a public method: it checks the options, and makes errors name the call as the user wrote it.
 
 import { amend, HansaError, invalid, type Origin } from "./errors.js";
-import { checkOptions, SHAPES, warnOnce, type Shape, type ShapeName } from "./options.js";
+import { checkOptions, SHAPES, type Shape, type ShapeName } from "./options.js";
 
 /** The calls whose first argument is not a keyspace. */
 const WITHOUT_KEYSPACE = /^(connect|export|consumers|\w+Consumer|\w+Keyspaces)$/;
@@ -63,18 +63,22 @@ export function attribute(error: unknown, origin: Origin): unknown {
 }
 
 function checkArguments(name: ShapeName, args: unknown[]): void {
-  const { at = 0 }: Shape = SHAPES[name];
-  const listsAll = name === "listIndexes" && args[0] === undefined;
-  if (!WITHOUT_KEYSPACE.test(name) && !listsAll && typeof args[0] !== "string") {
+  const shape: Shape = SHAPES[name];
+  // Only this call has an optional keyspace.
+  const listsAll = name === "listIndexes" && (args.length === 0 || (typeof args[0] === "object" && args[0] !== null));
+  const at = listsAll ? 0 : (shape.at ?? 0);
+  if (!WITHOUT_KEYSPACE.test(name) && !listsAll && (typeof args[0] !== "string" || args[0] === "")) {
     throw invalid("the first argument must be the name of a keyspace", "keyspace");
   }
   if (args[at] !== undefined || name === "connect") checkOptions(name, args[at]);
   if (args.slice(at + 1).some((it) => it !== undefined)) {
     throw invalid(`too many arguments: pass all options in one object, as argument ${at + 1}`, "options");
   }
-  if (name === "scan" && args.length > at && args[at] === undefined) {
-    const text = "the second argument of `scan` is undefined, so it covers all partition keys: `query` requires a key";
-    warnOnce("HANSA_MISSING_OPTION", text);
+  if (shape.coversKeyspace && args.length > at && args[at] === undefined) {
+    throw invalid(
+      "the options are undefined: pass an object, or leave them out to cover the whole keyspace",
+      "options",
+    );
   }
 }
 

@@ -2,7 +2,7 @@
 
 import { asPartOf } from "./calls.js";
 import { performance } from "./clock.js";
-import { amend, HansaError, isTemporary, type Origin } from "./errors.js";
+import { amend, HansaError, invalid, isTemporary, type Origin } from "./errors.js";
 import { execute } from "./execute.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { checkOptions } from "./options.js";
@@ -41,30 +41,30 @@ export interface WatchOptions extends ProjectionOptions {
   /** Limits the stream to partition keys with this prefix. */
   keyPrefix?: Bytes;
   /** The default is `eventual`. */
-  level?: StreamLevel;
+  level?: StreamLevel | undefined;
   /** At level stable, waits only for a majority of the replicas in each region that writes the keyspace. */
-  writersOnly?: boolean;
+  writersOnly?: boolean | undefined;
   /** Orders only the changes of each key, so that a failed node does not hold back the changes of the other nodes. */
-  orderByKey?: boolean;
+  orderByKey?: boolean | undefined;
   /** Omits the values. */
-  keysOnly?: boolean;
+  keysOnly?: boolean | undefined;
   /** Reports a change when a value expires. A watch does this by default, except at level strong. */
-  ends?: boolean;
+  ends?: boolean | undefined;
   /** Limits the stream to one of several equal slices of the shards. Slices are numbered from 0. */
   slice?: { index: number; of: number };
   /** Excludes the key prefixes that are stored in other regions. */
-  withoutParts?: boolean;
+  withoutParts?: boolean | undefined;
   /** Ends the stream, which then fails with `CANCELLED`. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
   /** Receives each temporary error that the iteration retries. If it throws, the iteration ends. */
-  onError?: (error: HansaError) => void;
+  onError?: ((error: HansaError) => void) | undefined;
 }
 
 export interface ChangesOptions extends WatchOptions {
   /** The default is `now`. A cursor resumes after the page that returned it. */
-  from?: Start | { cursor: string };
+  from?: Start | { cursor: string } | undefined;
   /** Omits changes that are not `current`. */
-  currentOnly?: boolean;
+  currentOnly?: boolean | undefined;
 }
 
 export interface ChangePage {
@@ -117,7 +117,7 @@ export class Changes implements AsyncIterable<ChangePage> {
     this.#origin = { call, keyspace };
     this.#filter = {
       keyspace,
-      key: wire.optionalPartitionKey(options.key),
+      key: wire.optionalBytes(options.key, "key"),
       sortPrefix: wire.optionalBytes(options.sortPrefix, "sortPrefix"),
       keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix"),
       currentOnly: options.currentOnly,
@@ -128,16 +128,14 @@ export class Changes implements AsyncIterable<ChangePage> {
       writersOnly: options.writersOnly,
       orderByKey: options.orderByKey,
     };
-    this.#level = wire.level(options.level ?? "eventual");
+    this.#level = wire.level(options.level ?? "default");
     this.#prober = new Prober(router, this.#level);
     this.#fields = wire.fields(options.fields);
     this.#restarts = call === "watch";
     this.#signal = options.signal;
     this.#onError = options.onError;
     const { from = "now" } = options;
-    const cursor = (from as { cursor?: unknown } | null)?.cursor;
-    if (typeof cursor === "string") checkOptions("`from`", from);
-    this.#from = typeof cursor === "string" ? { case: "cursor", value: cursor } : startOf(from as Start);
+    this.#from = typeof from === "object" && from !== null && "cursor" in from ? resumeAt(from) : startOf(from);
   }
 
   /** Returns the next page. A call that fails or is cancelled does not move the stream, so no change is lost. */
@@ -229,6 +227,12 @@ export class Changes implements AsyncIterable<ChangePage> {
       receipt,
     };
   }
+}
+
+function resumeAt(from: { cursor: string }): pb.ChangesRequest["from"] {
+  checkOptions("`from`", from);
+  if (typeof from.cursor === "string" && from.cursor !== "") return { case: "cursor", value: from.cursor };
+  throw invalid('`from` does not have a cursor: pass the `cursor` of a page, or start from "now" or "rows"', "from");
 }
 
 /** @internal */

@@ -19,7 +19,7 @@ import { Router, TIMER_MAX_MS } from "./router.js";
 import { ignore, withScope } from "./scope.js";
 import { SessionState, TOKEN_BYTES_MAX } from "./session-state.js";
 import { Session } from "./session.js";
-import type { Bytes, CallOptions } from "./types.js";
+import type { Bytes, CallOptions, Omittable } from "./types.js";
 import * as wire from "./wire.js";
 
 type IndexAction = Exclude<MessageInitShape<typeof IndexesRequestSchema>, { $typeName: string }>["action"];
@@ -143,7 +143,8 @@ export class Client extends Operations {
 
   /** Returns a stream of the changes to a keyspace. Its first page fixes the starting position. */
   @syncCall
-  changes(keyspace: string, options: ChangesOptions = {}): Changes {
+  changes(keyspace: string, ...args: Omittable<ChangesOptions>): Changes {
+    const [options = {}] = args;
     return new Changes(this.#router, "changes", keyspace, options);
   }
 
@@ -152,7 +153,8 @@ export class Client extends Operations {
    * If the stream falls out of the retained history or writes were lost, it restarts and sets `reset` on the next page.
    */
   @syncCall
-  watch(keyspace: string, options: WatchOptions = {}): Changes {
+  watch(keyspace: string, ...args: Omittable<WatchOptions>): Changes {
+    const [options = {}] = args;
     const ends = options.ends ?? options.level !== "strong";
     return new Changes(this.#router, "watch", keyspace, { ...options, from: "rows", currentOnly: true, ends });
   }
@@ -211,7 +213,7 @@ export class Client extends Operations {
         name,
         spec: {
           keyspace: spec.keyspace,
-          keyPrefix: wire.buffer(spec.keyPrefix),
+          ...wire.keyPrefix(spec),
           withoutParts: spec.withoutParts,
           currentOnly: spec.currentOnly,
           level: level === "stable" || level === "strong" ? level : "eventual",
@@ -251,9 +253,12 @@ export class Client extends Operations {
     return this.#changeIndex(keyspace, name, { case: "create", value: indexes.spec(spec) }, options);
   }
 
-  /** Lists the indexes of a keyspace, or of all keyspaces, with their progress on each node. */
+  /** Lists the indexes of a keyspace, or of all keyspaces if you leave it out, with their progress on each node. */
   @asyncCall
-  async listIndexes(keyspace?: string, options: CallOptions = {}): Promise<indexes.IndexInfo[]> {
+  async listIndexes(
+    ...args: [keyspace: string, options?: CallOptions] | Omittable<CallOptions>
+  ): Promise<indexes.IndexInfo[]> {
+    const [keyspace, options = {}] = typeof args[0] === "string" ? [args[0], args[1]] : [undefined, args[0]];
     const plan = { ...callOptions(options), effect: "read" } as const;
     const { reply } = await execute(this.#router, { case: "indexes", value: { keyspace } }, plan);
     return reply.indexes.map(indexes.info);
@@ -287,7 +292,7 @@ export class Client extends Operations {
 
   /**
    * Creates the keyspaces that do not exist yet, all or none. Many instances can make this call at every startup. It fails with
-   * `CHANGE_REFUSED` if a keyspace exists with other settings. Creating a dropped keyspace restores its data.
+   * `CHANGE_REFUSED` if a keyspace exists with other settings, or was dropped and still has its data. A new keyspace is empty.
    *
    * Every change of keyspaces is safe to repeat. Unless you set `deadlineMs`, it can exceed the client's deadline by 30 s.
    */
@@ -308,7 +313,7 @@ export class Client extends Operations {
     await keyspaces.change(this.#router, { setTtl: [{ name: keyspace, ttlMs: keyspaces.newTtl(ttlMs) }] }, options);
   }
 
-  /** Drops keyspaces, and ignores names that do not exist. The cluster keeps their data for 24 hours. */
+  /** Drops keyspaces, and ignores names that do not exist. The cluster keeps their data for 24 hours, for `hansa keyspace undrop`. */
   @asyncCall
   async dropKeyspaces(names: readonly string[], options: CallOptions = {}): Promise<void> {
     await keyspaces.change(this.#router, { drop: keyspaces.names(names, "names") }, options);

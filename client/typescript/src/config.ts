@@ -5,7 +5,7 @@ export interface Certs {
   /** The directory that contains `ca.crt`. */
   dir: string;
   /** Authenticates with the files `USER.crt` and `USER.key` in the directory. */
-  user?: string;
+  user?: string | undefined;
 }
 
 export interface ClientOptions {
@@ -18,27 +18,27 @@ export interface ClientOptions {
    * The home region. The client tries its endpoints first. Requests at level regional go only there. Without a home region,
    * they all go to the region of the first such request. `connect` warns if nodes answer, but none is in this region.
    */
-  region?: string;
+  region?: string | undefined;
   /** Fails a call instead of sending it to another region. Requires `region`. */
-  stayInRegion?: boolean;
+  stayInRegion?: boolean | undefined;
   /** Also connects to the other nodes in the cluster's topology. With access control, this needs the `status` permission. */
-  discover?: boolean;
+  discover?: boolean | undefined;
   /** The interval between two topology requests if nothing changes. The default is 10000. */
-  discoverEveryMs?: number;
+  discoverEveryMs?: number | undefined;
   /** Required for `https` endpoints. */
-  certs?: Certs;
+  certs?: Certs | undefined;
   /** A bearer token, or a callback that returns the current token for each new connection. */
-  token?: string | (() => string | Promise<string>);
+  token?: string | (() => string | Promise<string>) | undefined;
   /** A file that contains the token. The client reads it for each new connection. */
-  tokenFile?: string;
+  tokenFile?: string | undefined;
   /** The deadline of calls that do not set their own, at most 60000. The default is 5000. */
-  deadlineMs?: number;
+  deadlineMs?: number | undefined;
   /** The time limit for one connection attempt, including the handshake. The default is 2000. */
-  connectTimeoutMs?: number;
+  connectTimeoutMs?: number | undefined;
   /** The client closes a connection on which no byte arrives for this long after an HTTP/2 ping. The default is 2000. */
-  keepaliveTimeoutMs?: number;
+  keepaliveTimeoutMs?: number | undefined;
   /** Cancels `Client.connect`. It has no effect afterward. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
 }
 
 /** The argument of `Client.connect`, in which `endpoints` can also be one comma-separated string. */

@@ -28,20 +28,20 @@ export interface ConsumerSpec {
   keyspace: string;
   keyPrefix?: Bytes;
   /** Excludes the key prefixes that are stored in other regions. */
-  withoutParts?: boolean;
+  withoutParts?: boolean | undefined;
   /** Omits changes that are not `current`. */
-  currentOnly?: boolean;
-  level?: StreamLevel;
+  currentOnly?: boolean | undefined;
+  level?: StreamLevel | undefined;
   /** At level stable, waits only for a majority of the replicas in each region that writes the keyspace. */
-  writersOnly?: boolean;
+  writersOnly?: boolean | undefined;
   /** The number of nodes that can share the work, at most 32. The default is 8, or the number of shards if that is smaller. */
-  slices?: number;
+  slices?: number | undefined;
   /** The number of attempts after which a change becomes a dead letter. The default is 12. */
-  tries?: number;
+  tries?: number | undefined;
   /** The register keyspace that stores dead letters. Without it, a failed change is retried indefinitely. */
-  deadLetters?: string;
+  deadLetters?: string | undefined;
   /** The starting position. The default is `now`. */
-  from?: Start;
+  from?: Start | undefined;
 }
 
 /** The last saved state of a consumer, up to five seconds old. */
@@ -70,23 +70,23 @@ export interface ConsumerOptions extends ProjectionOptions {
    * A change that is not acknowledged in this time is delivered again. The time starts when `run` calls the handler, or when
    * `pull` returns. From 1000 to 600000. The default is 30000.
    */
-  answerWithinMs?: number;
+  answerWithinMs?: number | undefined;
 }
 
 export interface RunOptions {
   /** The maximum number of handlers that run at the same time. The default is 1. */
-  concurrency?: number;
+  concurrency?: number | undefined;
   /** Stops the worker. It releases the unstarted changes, waits for the running handlers and sends their results. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
 }
 
 export interface PullOptions {
   /** The maximum number of changes, at most 1000. The default is 100. */
-  max?: number;
+  max?: number | undefined;
   /** The time to wait for the first change, at most 30000. The default is 10000. */
-  waitMs?: number;
+  waitMs?: number | undefined;
   /** Cancels the pull. Its changes go back to the node and do not use up a try. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
 }
 
 /** One attempt to deliver a change. */
@@ -108,9 +108,9 @@ export interface Delivery {
 export interface Failed {
   delivery: Delivery;
   /** Recorded if the change becomes a dead letter. */
-  why?: string;
+  why?: string | undefined;
   /** The delay before the next attempt, at most 300000. By default, it starts at 1 s and doubles. */
-  afterMs?: number;
+  afterMs?: number | undefined;
 }
 
 /** A worker of a named consumer. Any number of workers in any regions can share one consumer's changes. */

@@ -49,7 +49,7 @@ export interface ErrorDetails extends Origin {
 
 /** The error of every failed call. */
 export class HansaError extends Error {
-  override readonly name = "HansaError";
+  override readonly name: string = "HansaError";
   readonly kind: ErrorKind;
   /** The stable name of the cause, such as `CONDITION_FAILED`. */
   readonly reason: string;

@@ -8,7 +8,14 @@
 // 4. pipe.ts sends requests over a gRPC connection from connection.ts. dial.ts has its credentials, and liveness.ts monitors it.
 // 5. testing.ts is a separate entry point for the tests of applications. test-node.ts starts its node.
 
-export { BATCH_ITEMS_MAX, type BatchItem, type BatchWritten, type ItemWritten } from "./batch.js";
+export {
+  BATCH_ITEMS_MAX,
+  BatchWriteError,
+  type BatchItem,
+  type BatchWriteOptions,
+  type BatchWritten,
+  type ItemWritten,
+} from "./batch.js";
 export { Client } from "./client.js";
 export { HansaError, type Applied, type ErrorKind } from "./errors.js";
 export { jsonReplacer } from "./json.js";

@@ -22,31 +22,27 @@ export interface IndexField {
 /** The definition of an index, which needs at least one field. Its fields cannot be changed after the index is created. */
 export interface IndexSpec {
   /** Up to 4 fields that a query compares for equality. */
-  match?: readonly IndexField[];
+  match?: readonly IndexField[] | undefined;
   /** Up to 4 fields by which the results are sorted. */
-  order?: readonly IndexField[];
+  order?: readonly IndexField[] | undefined;
   /** Limits the index to partition keys with this prefix. */
   keyPrefix?: Bytes;
   /** In a map keyspace, the name of the indexed register field. */
-  mapField?: string;
+  mapField?: string | undefined;
   /**
    * Makes a write fail with `NOT_UNIQUE` if another row has the same `match` fields. It needs a `strong_only` register
    * keyspace. Uniqueness is guaranteed once the index is ready.
+   *
+   * A write that the index cannot check fails with `INVALID`: its value is not valid JSON, or a field of the index has another
+   * type or exceeds its size limit. A field may be absent or `null`.
    */
   unique?: boolean;
-  /**
-   * Makes a write fail with `INVALID` if its value is not valid JSON. Otherwise such a row is not checked for uniqueness. It
-   * needs `unique`. To add it to an existing index, create the index again.
-   */
-  requireJson?: boolean;
-  /**
-   * Makes a write fail with `INVALID` if a field of the index has another type or exceeds its size limit, such as a JSON number
-   * in a string field. Otherwise such a row is not checked for uniqueness. A field may still be absent or `null`. It needs
-   * `unique`. To add it to an existing index, create the index again.
-   */
-  requireTypes?: boolean;
+  /** Rejects a value that is not valid JSON. It needs `unique`, which always does this. */
+  requireJson?: boolean | undefined;
+  /** Rejects a field that has another type or exceeds its size limit. It needs `unique`, which always does this. */
+  requireTypes?: boolean | undefined;
   /** With encryption at rest, confirms that `order` fields from values, and hashes of unique values, are stored unencrypted. */
-  orderUnencrypted?: boolean;
+  orderUnencrypted?: boolean | undefined;
 }
 
 /** An index and its progress. */
@@ -56,7 +52,8 @@ export interface IndexInfo {
   spec: {
     match: IndexField[];
     order: IndexField[];
-    keyPrefix: Buffer;
+    /** Absent if the index covers all partition keys. */
+    keyPrefix?: Buffer;
     mapField: string | undefined;
     unique: boolean;
     requireJson: boolean;
@@ -216,7 +213,7 @@ export function info(index: pb.IndexInfo): IndexInfo {
     spec: {
       match: spec.match.map(field),
       order: spec.order.map(field),
-      keyPrefix: wire.buffer(spec.keyPrefix),
+      ...wire.keyPrefix(spec),
       mapField: spec.mapField,
       unique: spec.unique,
       requireJson: spec.requireJson,

@@ -27,19 +27,22 @@ export interface KeyspaceSpec {
   name: string;
   type: KeyspaceType;
   /** The default time to live, at least 1000. By default, values do not expire. */
-  ttlMs?: number;
-  /** The level of requests that do not specify one. */
-  defaultLevel?: "eventual" | "session" | "strong";
+  ttlMs?: number | undefined;
+  /**
+   * The level of requests that do not specify one. The default is `strong`, except that it is `session` for a quota, and
+   * `regional` with `quorum: "region"`.
+   */
+  defaultLevel?: "eventual" | "session" | "regional" | "strong" | undefined;
   /** With `strong_only`, the keyspace rejects writes at the levels eventual and session. */
-  mixing?: "strong_wins" | "strong_only";
+  mixing?: "strong_wins" | "strong_only" | undefined;
   /** With `region`, a register keyspace offers level regional in place of level strong. */
-  quorum?: "global" | "region";
+  quorum?: "global" | "region" | undefined;
   /** The regions that store the keyspace. The default is all regions. */
   regions?: readonly string[];
-  /** The number of replicas in each region. The default is 1. */
-  replicas?: number;
+  /** The number of replicas in each region. The default is 3, or fewer if the regions do not have enough nodes. */
+  replicas?: number | undefined;
   /** The default is 64. */
-  shards?: number;
+  shards?: number | undefined;
 }
 
 /** An existing keyspace. Its settings can have values that only a topology file or a newer version can set. */
@@ -65,10 +68,17 @@ export function definition(given: KeyspaceSpec): pb.KeyspaceDefinition {
     defaultLevel: text(spec.defaultLevel ?? "", "defaultLevel"),
     mixing: text(spec.mixing ?? "", "mixing"),
     quorum: text(spec.quorum ?? "", "quorum"),
-    regions: names(spec.regions ?? [], "regions"),
+    regions: spec.regions === undefined ? [] : regions(spec.regions),
     replicas: wire.count(spec.replicas, "replicas"),
     shards: wire.count(spec.shards, "shards"),
   });
+}
+
+/** The wire format would read an empty list as all regions. */
+function regions(list: readonly string[]): string[] {
+  const given = names(list, "regions");
+  if (given.length > 0) return given;
+  throw invalid("`regions` is empty: name at least one region, or leave the option out to use all regions", "regions");
 }
 
 /** @internal */

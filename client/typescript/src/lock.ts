@@ -27,13 +27,13 @@ const TAKEN = "another owner holds the lock: try again later, or increase `waitM
 
 export interface LockOptions {
   /** The time after which the lock becomes free if its holder stops renewing it. At least 1000. The default is 10000. */
-  leaseMs?: number;
+  leaseMs?: number | undefined;
   /** Text that is stored with the lock, to identify the holder to people. */
-  owner?: string;
+  owner?: string | undefined;
   /** The time for which the call keeps trying. 0 tries once. By default, there is no limit. */
-  waitMs?: number;
+  waitMs?: number | undefined;
   /** Cancels the wait. It has no effect once the lock is acquired. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
 }
 
 /** The register of a lock, and the value that identifies one holder. */

@@ -122,8 +122,9 @@ export abstract class Operations {
 
   /** Lists the rows of a keyspace, a key prefix or a partition key. The rows of one partition key are in order. */
   @syncCall
-  scan(keyspace: string, options: t.ScanOptions = {}): Pages<t.Row> {
-    const key = wire.optionalPartitionKey(options.key);
+  scan(keyspace: string, ...args: t.Omittable<t.ScanOptions>): Pages<t.Row> {
+    const [options = {}] = args;
+    const key = wire.optionalBytes(options.key, "key");
     const sortPrefix = wire.optionalBytes(options.sortPrefix, "sortPrefix");
     const keyPrefix = wire.optionalBytes(options.keyPrefix, "keyPrefix");
     const position = { startAfter: indexes.startAfter(options.startAfter), ...wire.slice(options.slice) };
@@ -164,7 +165,7 @@ export abstract class Operations {
   /** Lists the elements of a set in byte order. */
   @syncCall
   members(keyspace: string, key: t.Bytes, options: t.RangeOptions & t.RowOptions = {}): Pages<Buffer> {
-    const body = { case: "members", value: rowAt(keyspace, key, options) } as const;
+    const body = { case: "members", value: rowAt(keyspace, wire.partitionKey(key), options) } as const;
     const fetch = this.#fetcher("members", body, pb.RangeSelect.UNSPECIFIED, options, (it) =>
       it.elements.map(wire.buffer),
     );
@@ -173,7 +174,8 @@ export abstract class Operations {
 
   /** Lists the partition keys that have at least one row, shard by shard. */
   @syncCall
-  partitionKeys(keyspace: string, options: t.PartitionKeysOptions = {}): Pages<Buffer> {
+  partitionKeys(keyspace: string, ...args: t.Omittable<t.PartitionKeysOptions>): Pages<Buffer> {
+    const [options = {}] = args;
     const body = {
       case: "scan",
       value: { keyspace, keyPrefix: wire.optionalBytes(options.keyPrefix, "keyPrefix") },
@@ -227,7 +229,7 @@ export abstract class Operations {
    */
   @asyncCall
   async clear(keyspace: string, key: t.Bytes, options: t.ClearOptions = {}): Promise<t.Cleared> {
-    const [request, plan] = [rowAt(keyspace, key, options), this.#writePlan("clear", options)];
+    const [request, plan] = [rowAt(keyspace, wire.partitionKey(key), options), this.#writePlan("clear", options)];
     let deleted = 0;
     let pageToken: Buffer | undefined;
     try {
@@ -336,7 +338,8 @@ export abstract class Operations {
   }
 
   /**
-   * Makes 1 to 1000 independent writes. The batch is not atomic, so check `failures` of the result.
+   * Makes 1 to 1000 independent writes. If any item fails, also on its condition, the call fails with a `BatchWriteError`, which
+   * has the result of every item. The batch is not atomic, so the other items may have been applied.
    *
    * The items must total less than 4 MiB, and must change different rows unless they are increments. If any item has a condition,
    * the default level is strong. The client retries the call, but does not retry failed items. With `repeat`, pass the same items
@@ -346,12 +349,16 @@ export abstract class Operations {
   async batchWrite(
     keyspace: string,
     items: readonly batch.BatchItem[],
-    options: t.WriteOptions = {},
+    options: batch.BatchWriteOptions = {},
   ): Promise<batch.BatchWritten> {
+    const throwOnFailure = wire.flag(options.throwOnFailure ?? true, "throwOnFailure");
     const value = { keyspace, items: batch.encodeItems(items) };
     const plan = this.#writePlan("write", options, value.items.some((it) => it.expect.case) ? "strong" : undefined);
     batch.checkRepeat(options.repeat, items.length);
-    return batch.written(keyspace, await execute(this.#router, { case: "batchWrite", value }, plan));
+    const written = batch.written(keyspace, await execute(this.#router, { case: "batchWrite", value }, plan));
+    const [first] = written.failures;
+    if (first && throwOnFailure) throw new batch.BatchWriteError(first, written);
+    return written;
   }
 
   /** Returns the builder of a transaction, which reads, checks and writes up to 100 registers, all or nothing. */

@@ -1,7 +1,10 @@
 // The options of every call, and the check that keeps a call from ignoring one of them.
 //
-// The compiler finds a wrong option only in an object literal of a TypeScript file. A call fails if ignoring an option would
-// widen it or drop a guarantee. Any other unknown option causes a warning, so that several calls can share one object.
+// The compiler finds a wrong option only in an object literal of a TypeScript file. A call fails if it does not have an
+// option, or if an option that narrows it has no value. An option of another call that cannot change this call's result only
+// causes a warning, so that several calls can share one object.
+
+import { isUint8Array } from "node:util/types";
 
 import { invalid } from "./errors.js";
 import { isBufferJson } from "./json.js";
@@ -12,14 +15,16 @@ export interface Shape {
   has: readonly string[];
   /** Options that the call does not have, with the value that describes what it does anyway. */
   implied?: Readonly<Record<string, unknown>>;
-  /** The only guards that apply. By default, all do. */
+  /** Set for a configuration, which can have entries of the application. Only these guards and misspellings are errors. */
   guards?: readonly string[];
   /** The guards that only warn, because ignoring their options cannot widen this call. */
   harmless?: readonly string[];
   /** Replaces the advice of a guard. */
   advice?: Readonly<Record<string, string>>;
-  /** Options whose absence widens the call. If one is present but undefined, the caller probably lost its value. */
-  narrowing?: Readonly<Record<string, { effect: string; unless?: string }>>;
+  /** The options whose absence widens the call. If one is present, it must have a value. */
+  narrowing?: readonly string[];
+  /** Whether the call covers a whole keyspace without options. An undefined argument in their place is then an error. */
+  coversKeyspace?: boolean;
 }
 
 const CALL = ["deadlineMs", "signal", "traceparent"];
@@ -46,6 +51,12 @@ const RESULT = [
   "transactionId",
 ];
 
+/** The options that any call may ignore, because they do not select rows or set a condition. */
+const SHARED = [
+  ...[...CALL, "ackRegions", "repeat", "pageSize", "keysOnly", "waitMs"],
+  ...["writersOnly", "ends", "onError", "concurrency", "answerWithinMs"],
+];
+
 const ROW_PROPERTIES = new Set(["key", ...ROW, "element", ...RESULT]);
 
 const every = (guards: string[], advice: string) => Object.fromEntries(guards.map((it) => [it, advice]));
@@ -70,13 +81,8 @@ const ROW_WRITE = { harmless: [...OF_READS, ...OF_LISTS, ...POSITIONAL] };
 /** For calls that have no level, and neither return nor store rows. */
 const NO_ROWS = { harmless: [...OF_READS, ...OF_LISTS, "level", ...TTL, "leaseMs", "context"] };
 
-const ALL_KEYS = "covers all partition keys";
-const ALL_FIELDS = { fields: { effect: "reads all fields" } };
-const STREAM = {
-  ...ALL_FIELDS,
-  key: { effect: ALL_KEYS, unless: "keyPrefix" },
-  keyPrefix: { effect: ALL_KEYS, unless: "key" },
-};
+const RANGED = ["gte", "gt", "lte", "lt"];
+const FILTERED = ["key", "keyPrefix", "sortPrefix", "slice", "fields"];
 const BY_FIELD = "use the option `fields` for some fields, or the call `fields` for one map";
 const BY_SORT = "use `sortPrefix`, or `get` for one row";
 const UPDATE = {
@@ -125,42 +131,39 @@ export const SHAPES = {
     ...ROW_READ,
     at: 2,
     has: [...READ, ...ROW, "fields"],
-    narrowing: ALL_FIELDS,
+    narrowing: ["fields"],
     advice: every(CONDITIONS, "use `getUnless` for a conditional read"),
   },
-  getUnless: { ...ROW_READ, at: 3, has: [...READ, ...ROW, "fields"], narrowing: ALL_FIELDS },
+  getUnless: { ...ROW_READ, at: 3, has: [...READ, ...ROW, "fields"], narrowing: ["fields"] },
   contains: { ...ROW_READ, at: 3, has: [...READ, ...ROW] },
   batchGet: {
     ...ROW_READ,
     at: 2,
     has: [...READ, "fields"],
-    narrowing: ALL_FIELDS,
+    narrowing: ["fields"],
     advice: every([...ROW, "element"], "set it in each key, as in `{ key, sort }`"),
   },
-  overlap: { ...ROW_READ, at: 3, has: [...READ, "atLeast"] },
+  overlap: { ...ROW_READ, at: 3, has: [...READ, "atLeast"], narrowing: ["atLeast"] },
   scan: {
     ...LIST,
     at: 1,
     has: [...RANGE, ...FILTER, "startAfter", "slice"],
     advice: { sort: BY_SORT, field: BY_FIELD },
-    narrowing: {
-      ...ALL_FIELDS,
-      key: { effect: `${ALL_KEYS} (\`query\` requires a key)`, unless: "keyPrefix" },
-      keyPrefix: STREAM.keyPrefix,
-    },
+    narrowing: [...RANGED, ...FILTERED],
+    coversKeyspace: true,
   },
   query: {
     ...KEYED_LIST,
     at: 2,
     has: [...RANGE, "sortPrefix", "keysOnly", "fields", "startAfter"],
-    narrowing: ALL_FIELDS,
+    narrowing: [...RANGED, "sortPrefix", "fields"],
     advice: { sort: BY_SORT, field: BY_FIELD, prefix: "use `sortPrefix`" },
   },
   queryIndex: {
     ...LIST,
     at: 3,
     has: [...RANGE, "order", "prefix", "duplicates", "keysOnly", "fields", "startAfter"],
-    narrowing: { ...ALL_FIELDS, duplicates: { effect: "also returns the rows that are not duplicates" } },
+    narrowing: [...RANGED, "order", "prefix", "duplicates", "fields"],
     advice: {
       ...every(
         ["filter", "key", "keyPrefix", "sort", "sortPrefix"],
@@ -173,16 +176,23 @@ export const SHAPES = {
     ...KEYED_LIST,
     at: 2,
     has: [...RANGE, "sort", "keysOnly", "fields"],
-    narrowing: ALL_FIELDS,
+    narrowing: [...RANGED, "fields"],
     advice: { field: "use `get` or `members` for one field" },
   },
-  members: { ...KEYED_LIST, at: 2, has: [...RANGE, ...ROW], advice: { prefix: "use `gte` and `lt`" } },
+  members: {
+    ...KEYED_LIST,
+    at: 2,
+    has: [...RANGE, ...ROW],
+    narrowing: RANGED,
+    advice: { prefix: "use `gte` and `lt`" },
+  },
   partitionKeys: {
     ...LIST,
     at: 1,
     has: [...PAGE, "keyPrefix"],
     advice: every([...BOUNDS, "prefix", "key"], "use `keyPrefix`"),
-    narrowing: { keyPrefix: { effect: ALL_KEYS } },
+    narrowing: ["keyPrefix"],
+    coversKeyspace: true,
   },
   put: { ...ROW_WRITE, at: 3, has: [...WRITE, ...ROW, ...TTL, "context"] },
   touch: {
@@ -195,7 +205,7 @@ export const SHAPES = {
     at: 2,
     has: [...WRITE, ...ROW, "context"],
     harmless: [...ROW_WRITE.harmless, ...TTL, "leaseMs"],
-    narrowing: { context: { effect: "deletes all siblings in a multi keyspace" } },
+    narrowing: ["context"],
     advice: every(CONDITIONS, "use `cas` with the value `null` for a conditional delete"),
   },
   clear: {
@@ -207,10 +217,7 @@ export const SHAPES = {
       keyPrefix: "list the keys with `partitionKeys`, and `clear` each of them",
       repeat: "it has no request ID, so call it again without `repeat`",
     },
-    narrowing: {
-      sort: { effect: "deletes the whole partition key", unless: "field" },
-      field: { effect: "deletes all fields" },
-    },
+    narrowing: ROW,
   },
   cas: {
     ...ROW_WRITE,
@@ -227,15 +234,12 @@ export const SHAPES = {
     at: 3,
     has: [...WRITE, "conditions", "ifEtag", ...TTL],
     advice: { ...every(CONDITIONS, "use `conditions` or `ifEtag`"), sort: "set it in each change" },
-    narrowing: {
-      ifEtag: { effect: "has no condition", unless: "conditions" },
-      conditions: { effect: "has no condition", unless: "ifEtag" },
-    },
+    narrowing: ["ifEtag", "conditions"],
   },
   batchWrite: {
     ...ROW_WRITE,
     at: 2,
-    has: WRITE,
+    has: [...WRITE, "throwOnFailure"],
     advice: every([...CONDITIONS, ...ROW, ...TTL, "context"], "set it in each item"),
   },
   lock: { at: 2, ...LOCK },
@@ -245,7 +249,8 @@ export const SHAPES = {
     at: 1,
     has: [...WATCH, "from", "currentOnly"],
     advice: { ...every(["pageToken", "range"], "use `from`, as in `from: { cursor }`"), sort: "use `sortPrefix`" },
-    narrowing: STREAM,
+    narrowing: FILTERED,
+    coversKeyspace: true,
   },
   watch: {
     ...LIST,
@@ -253,13 +258,14 @@ export const SHAPES = {
     has: WATCH,
     implied: { from: "rows", currentOnly: true },
     advice: { ...every(["pageToken", "from"], "use `changes` to choose the position"), sort: "use `sortPrefix`" },
-    narrowing: STREAM,
+    narrowing: FILTERED,
+    coversKeyspace: true,
   },
   next: { ...LIST, has: ["signal"] },
   consumer: {
     at: 2,
     has: ["answerWithinMs", "fields"],
-    narrowing: ALL_FIELDS,
+    narrowing: ["fields"],
     harmless: LIST.harmless.filter((it) => it !== "leaseMs"),
     advice: { ...IN_SPEC, leaseMs: "use `answerWithinMs`" },
   },
@@ -297,7 +303,7 @@ export const SHAPES = {
       ...["slices", "tries", "deadLetters", "from"],
     ],
     advice: { ...every(["key", "prefix", "sortPrefix", "sort"], "use `keyPrefix`"), field: IN_WORKER },
-    narrowing: { keyPrefix: { effect: ALL_KEYS } },
+    narrowing: ["keyPrefix"],
   },
   "an atomic change": {
     has: ["sort", "put", "delete", "increment", "add", "remove"],
@@ -406,30 +412,29 @@ export function checkOptions(name: ShapeName, options: unknown): void {
     const value = values[option];
     const isOfRow = isRow && ROW_PROPERTIES.has(option);
     if (shape.has.includes(option)) {
-      const narrowing = shape.narrowing?.[option];
-      if (
-        value === undefined &&
-        !isOfRow &&
-        narrowing &&
-        (!narrowing.unless || values[narrowing.unless] === undefined)
-      ) {
-        const text = `\`${option}\` is undefined, so ${subject} ${narrowing.effect}: omit the option if you mean that`;
-        warnOnce("HANSA_MISSING_OPTION", text);
-      }
+      // A row outside a map has no field.
+      if (shape.narrowing?.includes(option) && !(isOfRow && option === "field")) checkHasValue(option, value);
     } else if (value === undefined || value !== shape.implied?.[option]) {
-      const { advice, isGuarded } = classify(shape, option);
+      const { advice, isRejected } = classify(shape, option);
       const problem = `${subject} does not have the option \`${option}\``;
-      if (isGuarded && !isOfRow) {
-        if (value !== undefined) throw invalid(`${problem}: ${advice}`, option);
-        warnOnce(
-          "HANSA_MISSING_OPTION",
-          `\`${option}\` is undefined, so ${subject} runs without it, and would reject any value: ${advice}`,
-        );
-      } else if (value !== undefined) {
+      if (isRejected && !isOfRow) throw invalid(`${problem}: ${advice ?? `use ${shape.has.join(", ")}`}`, option);
+      if (value !== undefined) {
         warnOnce("HANSA_UNKNOWN_OPTION", `${problem}, and ignores it${advice && !isOfRow ? `: ${advice}` : ""}`);
       }
     }
   }
+}
+
+/** The options that exclude nothing if they are empty. Other empty values, such as a sort key or an etag, are real values. */
+const WIDE_IF_EMPTY = ["key", "keyPrefix", "sortPrefix", "prefix", "gte"];
+
+/** Throws if an option that narrows a call is present without a value, which usually comes from a missing input. */
+function checkHasValue(option: string, value: unknown): void {
+  const bytes = isBufferJson(value) ? value.data : value;
+  const isEmpty = bytes === "" || ((isUint8Array(bytes) || Array.isArray(bytes)) && bytes.length === 0);
+  if (value !== undefined && value !== null && !(isEmpty && WIDE_IF_EMPTY.includes(option))) return;
+  const problem = `\`${option}\` is ${isEmpty ? "empty" : value}`;
+  throw invalid(`${problem}: pass a value, or leave the option out if you do not want this restriction`, option);
 }
 
 /** The objects of batch writes, transactions, indexes and keyspaces, in which every unknown property is an error. */
@@ -462,6 +467,12 @@ const EXACT = {
   "`startAfter`": ["key", "sort", "order"],
 };
 
+/** The properties of those objects whose absence widens a call. */
+const EXACT_NARROWING: Partial<Record<keyof typeof EXACT, readonly string[]>> = {
+  "the index's spec": ["keyPrefix", "unique"],
+  "a keyspace": ["regions"],
+};
+
 /** Checks the last arguments of a call, which must be at most one object. Returns a plain copy of that object. */
 export function exactOptions<T extends object>(subject: keyof typeof EXACT, args: readonly [T?]): Partial<T> {
   const [[options = {}], names] = [args, EXACT[subject]];
@@ -470,6 +481,7 @@ export function exactOptions<T extends object>(subject: keyof typeof EXACT, args
   }
   const values = options as Record<string, unknown>;
   for (const option in values) {
+    if (EXACT_NARROWING[subject]?.includes(option)) checkHasValue(option, values[option]);
     if (names.includes(option)) continue;
     const isOfItem = /transaction|commit/.test(subject) && EXACT["an item"].includes(option);
     const advice = isOfItem ? "set it in `transact().item(...)`" : `use ${names.join(", ")}`;
@@ -479,18 +491,20 @@ export function exactOptions<T extends object>(subject: keyof typeof EXACT, args
 }
 
 /** Returns the advice for an option that a call does not have, and whether the call must not ignore the option. */
-function classify(shape: Shape, option: string): { advice: string | undefined; isGuarded: boolean } {
+function classify(shape: Shape, option: string): { advice: string | undefined; isRejected: boolean } {
   const plain = (it: string) => it.toLowerCase().replace(/[_-]/g, "");
   const spelling = plain(option);
   const [guarded = "", , general] =
     GUARDS.find(([name, spellings]) => spellings.test(spelling) && (shape.guards?.includes(name) ?? true)) ?? [];
-  if (guarded === "" && shape.narrowing?.fields && isOneTypoFrom(spelling, "fields")) {
-    return { advice: "use `fields`", isGuarded: true };
-  }
   const similar = [spelling, `${spelling}ms`, plain(guarded), spelling.replace(/^timeout(ms)?$/, "deadlinems")];
   const meant = shape.has.find((it) => similar.includes(plain(it)));
   const advice = meant ? `use \`${meant}\`` : (shape.advice?.[guarded] ?? general);
-  return { advice, isGuarded: guarded !== "" && advice !== undefined && !shape.harmless?.includes(guarded) };
+  if (guarded !== "" && advice !== undefined) return { advice, isRejected: !shape.harmless?.includes(option) };
+  const misspelled = shape.has.find((it) => isOneTypoFrom(spelling, plain(it)));
+  return {
+    advice: advice ?? (misspelled && `use \`${misspelled}\``),
+    isRejected: shape.guards ? misspelled !== undefined : !SHARED.includes(option),
+  };
 }
 
 /** Whether a text differs from a word by one added, missing or wrong letter, or by two swapped neighbors. */

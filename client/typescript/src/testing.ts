@@ -20,7 +20,7 @@ const TURN = { keyspace: "test-locks", key: "fixed-names", waitMs: 60_000 };
 
 export interface TestDatabaseOptions {
   /** Omits the random prefix of the keyspaces' names. Such tests take turns on a node, and fail if a name is taken. */
-  fixedNames?: boolean;
+  fixedNames?: boolean | undefined;
 }
 
 type Cleanup = () => Promise<unknown>;
@@ -96,7 +96,7 @@ async function claim(admin: Client, names: string[], cleanups: Cleanup[]): Promi
   });
   cleanups.push(() => lock.release());
   const { keyspaces, dropped } = await admin.topology();
-  // Creating a dropped keyspace would restore its data.
+  // The cleanup would purge a dropped keyspace, whose data its owner may still want.
   const taken = [...keyspaces, ...dropped].map((it) => it.name).filter((it) => names.includes(it));
   if (taken.length === 0) return;
   const advice = "Create them only through `TestDatabase`, or purge them if a killed test has left them";

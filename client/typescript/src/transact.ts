@@ -20,9 +20,12 @@ const ORIGIN = { call: "transact" };
 
 export interface ValueOptions extends RowOptions {
   /** The time to live of the value that `put` or `add` writes, at least 1000. */
-  ttlMs?: number;
-  /** Makes `put` or `add` keep the expiry of the replaced value. `ttlMs` then applies only if the row is absent. */
-  keepTtl?: boolean;
+  ttlMs?: number | undefined;
+  /**
+   * Keeps the expiry of the replaced value. `ttlMs` then applies only if the row is absent. An `add` without `ttlMs` always keeps
+   * the expiry.
+   */
+  keepTtl?: boolean | undefined;
 }
 
 /**
@@ -43,19 +46,19 @@ export interface Item extends ValueOptions {
   /** Adds an amount, which may be negative, to a decimal integer. An absent value counts as 0. */
   add?: Integer;
   /** Requests the row as it was before the transaction. `Committed.row` returns it. */
-  read?: boolean;
+  read?: boolean | undefined;
 }
 
 export type TransactionLevel = "regional" | "strong";
 
 export interface TransactionOptions extends CallOptions {
   /** The default is `strong`. Regional keyspaces require `regional`, which also applies to the reads of a function. */
-  level?: TransactionLevel;
+  level?: TransactionLevel | undefined;
 }
 
 export interface CommitOptions extends TransactionOptions {
   /** The `unfinished` value of an error. The call repeats that transaction with its request ID and its level. */
-  repeat?: string;
+  repeat?: string | undefined;
 }
 
 /** The result of a transaction. Its items are numbered from 0, in the order in which they were added. */
@@ -103,7 +106,7 @@ export class Transact {
     return this.#push(() => [{ ...exactOptions("a row in a transaction", options), keyspace, key, delete: true }]);
   }
 
-  /** Adds an item that adds to a decimal integer without a condition. */
+  /** Adds an item that adds to a decimal integer without a condition. Without `ttlMs`, the row keeps its expiry. */
   add(keyspace: string, key: Bytes, by: Integer, ...options: [options?: ValueOptions]): this {
     return this.#push(() => [{ ...exactOptions("a write in a transaction", options), keyspace, key, add: by }]);
   }

@@ -1,7 +1,13 @@
 // The arguments and results of reads and writes.
+//
+// An option that narrows a call, such as a key, prefix, bound or condition, must have a value if it is present. Only the other
+// options have `undefined` in their type, so the compiler finds this mistake with `exactOptionalPropertyTypes`.
 
 /** A key, value or element. A string stands for its UTF-8 encoding. */
 export type Bytes = string | Uint8Array;
+
+/** A last argument that can be left out, but cannot be `undefined`. */
+export type Omittable<Options> = [] | [options: Options];
 
 /** A signed 64-bit integer. A `number` must be a safe integer. */
 export type Integer = bigint | number;
@@ -30,27 +36,27 @@ export interface Field<Name = Bytes> {
 /** One entry in a read's ranked list of consistency preferences. */
 export interface Wish {
   level: Level;
-  maxStalenessMs?: number;
+  maxStalenessMs?: number | undefined;
   /** The time after which the node falls back to the next wish. */
-  withinMs?: number;
+  withinMs?: number | undefined;
 }
 
 export interface CallOptions {
   /** The time for the whole call, including queueing, connecting and retries. At most 60000. */
-  deadlineMs?: number;
+  deadlineMs?: number | undefined;
   /** Cancels the call, which then fails with `CANCELLED`. */
-  signal?: AbortSignal;
+  signal?: AbortSignal | undefined;
   /** The caller's W3C trace context. */
-  traceparent?: string;
+  traceparent?: string | undefined;
 }
 
 export interface ReadOptions extends CallOptions {
   /** The default is the keyspace's level for a client, and `session` for a session. */
-  level?: Level;
+  level?: Level | undefined;
   /** The staleness bound at level `bounded`. */
-  maxStalenessMs?: number;
+  maxStalenessMs?: number | undefined;
   /** Levels in order of preference. Use this instead of `level`. */
-  wishes?: readonly Wish[];
+  wishes?: readonly Wish[] | undefined;
 }
 
 export interface ProjectionOptions {
@@ -63,27 +69,27 @@ export interface ProjectionOptions {
 
 export interface WriteOptions extends CallOptions {
   /** The default is the keyspace's level for a client, and `session` for a session. */
-  level?: Exclude<Level, "bounded">;
+  level?: Exclude<Level, "bounded"> | undefined;
   /** The number of other regions that must store an eventual, session or regional write before the reply. */
-  ackRegions?: number;
+  ackRegions?: number | undefined;
   /** The `unfinished` value of an error. The call repeats that write with its request ID and its level. */
-  repeat?: string;
+  repeat?: string | undefined;
 }
 
 /** Selects a row within a partition key. */
 export interface RowOptions {
   /** The sort key. The default is empty. */
-  sort?: Bytes;
+  sort?: Bytes | undefined;
   /** Required in a map keyspace. */
-  field?: Field;
+  field?: Field | undefined;
 }
 
 export interface DeleteOptions extends WriteOptions, RowOptions {
-  /** In a multi keyspace, the etag of an earlier read. The write replaces the siblings that this read returned. */
+  /** In a multi keyspace, the etag of an earlier read. The call deletes only the siblings that this read returned. */
   context?: Uint8Array;
 }
 
-/** Without `sort` and `field`, a clear deletes all rows of the partition key. The deadline applies to each request. */
+/** If `sort` and `field` are left out, a clear deletes all rows of the partition key. The deadline applies to each request. */
 export interface ClearOptions extends Omit<WriteOptions, "repeat"> {
   /** The sort key of the one set or map to delete. May be empty. */
   sort?: Bytes;
@@ -91,31 +97,33 @@ export interface ClearOptions extends Omit<WriteOptions, "repeat"> {
   field?: Field;
 }
 
-export interface PutOptions extends DeleteOptions {
+export interface PutOptions extends WriteOptions, RowOptions {
+  /** In a multi keyspace, the etag of an earlier read. The value replaces the siblings that this read returned. */
+  context?: Uint8Array | undefined;
   /** The value's time to live, at least 1000. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
   /** Keeps the expiry of the replaced value. `ttlMs` then applies only if the row is absent. */
-  keepTtl?: boolean;
+  keepTtl?: boolean | undefined;
 }
 
 export interface TouchOptions extends WriteOptions, RowOptions {
   /** The time for which the value lives at least, from 1000. The default is the keyspace's time to live. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
 }
 
 /** The options of a compare-and-set, which include exactly one condition. */
 export type CasOptions = WriteOptions &
-  RowOptions & { ttlMs?: number; keepTtl?: boolean } & (
+  RowOptions & { ttlMs?: number | undefined; keepTtl?: boolean | undefined } & (
     | { ifAbsent: true; ifEtag?: never; ifValue?: never }
     | { ifAbsent?: never; ifEtag: Uint8Array; ifValue?: never }
     | { ifAbsent?: never; ifEtag?: never; ifValue: Bytes }
   );
 
-export type AtomicChange = { sort?: Bytes } & (
+export type AtomicChange = { sort?: Bytes | undefined } & (
   { put: Bytes } | { delete: true } | { increment: Integer } | { add: Bytes } | { remove: Bytes }
 );
 
-export type AtomicCondition = { sort?: Bytes } & ({ absent: true } | { value: Bytes });
+export type AtomicCondition = { sort?: Bytes | undefined } & ({ absent: true } | { value: Bytes });
 
 export interface AtomicOptions extends WriteOptions {
   /** In a bundle keyspace, conditions on the bundle's registers. */
@@ -123,23 +131,23 @@ export interface AtomicOptions extends WriteOptions {
   /** In a bundle keyspace, the version that the bundle must have. */
   ifEtag?: Uint8Array;
   /** The time to live of the values, at least 1000. */
-  ttlMs?: number;
+  ttlMs?: number | undefined;
   /** Makes each put keep the expiry of the value that it replaces. `ttlMs` then applies only if the row is absent. */
-  keepTtl?: boolean;
+  keepTtl?: boolean | undefined;
 }
 
 export interface BatchKey extends RowOptions {
   key: Bytes;
   /** The set element to look up. */
-  element?: Bytes;
+  element?: Bytes | undefined;
 }
 
 /** The deadline applies to each page. */
 export interface PageOptions extends ReadOptions {
   /** From 1 to 1000. The default is 100. */
-  pageSize?: number;
+  pageSize?: number | undefined;
   /** The `nextPageToken` or `nextPageTokenText` of an earlier page with the same arguments. `null` means the first page. */
-  pageToken?: Uint8Array | string | null;
+  pageToken?: Uint8Array | string | null | undefined;
 }
 
 /** Bounds compare bytes. They apply to the sort key in `query` and `scan`, the element in `members`, and the name in `fields`. */
@@ -153,37 +161,37 @@ export interface RangeOptions extends PageOptions {
   /** The exclusive upper bound. */
   lt?: Bytes;
   /** Starts at the upper bound. */
-  descending?: boolean;
+  descending?: boolean | undefined;
   /** The largest number of items in all pages together. At least 1. */
-  limit?: number;
+  limit?: number | undefined;
 }
 
 export interface FieldsOptions extends RangeOptions, ProjectionOptions {
   /** The sort key of the map. The default is empty. */
-  sort?: Bytes;
+  sort?: Bytes | undefined;
   /** Omits the contents, etags and expiration times of the rows. */
-  keysOnly?: boolean;
+  keysOnly?: boolean | undefined;
 }
 
 export interface PartitionKeysOptions extends PageOptions {
   /** Limits the listing to partition keys with this prefix. */
   keyPrefix?: Bytes;
   /** The largest number of keys in all pages together. At least 1. */
-  limit?: number;
+  limit?: number | undefined;
 }
 
 /** The row after which a scan or an index query starts. The row does not have to exist. */
 export interface StartAfter {
   key: Bytes;
   /** The default is empty. */
-  sort?: Bytes;
+  sort?: Bytes | undefined;
   /** For an index query, the row's values of all `order` fields. A listing of a whole index with `match` fields has none. */
-  order?: IndexValues;
+  order?: IndexValues | undefined;
 }
 
 export interface StartOptions {
   /** Starts after this row, in the order of the result. `pageToken` takes precedence, and `null` means no row. */
-  startAfter?: StartAfter | null;
+  startAfter?: StartAfter | null | undefined;
 }
 
 /** Bounds and `prefix` apply to the first `order` field that has no value in `order`, and compare by that field's type. */
@@ -206,16 +214,16 @@ export interface IndexQueryOptions extends PageOptions, ProjectionOptions, Start
   /** The exclusive upper bound. */
   lt?: IndexValue;
   /** Starts at the upper bound. */
-  descending?: boolean;
+  descending?: boolean | undefined;
   /** The largest number of rows in all pages together. At least 1. */
-  limit?: number;
+  limit?: number | undefined;
   /** Omits the contents, etags and expiration times of the rows. */
-  keysOnly?: boolean;
+  keysOnly?: boolean | undefined;
 }
 
 export interface QueryOptions extends RangeOptions, ProjectionOptions, StartOptions {
   /** Omits the contents, etags and expiration times of the rows. */
-  keysOnly?: boolean;
+  keysOnly?: boolean | undefined;
   /** Limits the query to sort keys with this prefix. */
   sortPrefix?: Bytes;
 }
@@ -223,8 +231,8 @@ export interface QueryOptions extends RangeOptions, ProjectionOptions, StartOpti
 /** Bounds and `descending` require `key`. */
 export interface ScanOptions extends RangeOptions, ProjectionOptions, StartOptions {
   /** Omits the contents, etags and expiration times of the rows. */
-  keysOnly?: boolean;
-  /** Limits the scan to one partition key. Prefer `query`, which fails if the key is undefined. */
+  keysOnly?: boolean | undefined;
+  /** Limits the scan to one partition key. */
   key?: Bytes;
   /** Limits the scan to sort keys with this prefix. Requires `key`. */
   sortPrefix?: Bytes;
@@ -272,7 +280,7 @@ export interface Receipt {
   requestId: string | undefined;
   /**
    * The fields to which `fields` or the caller's grants limited the reply. Undefined if the values are whole. Do not write a
-   * limited value back to its register, because the write would delete the other fields.
+   * limited value back to its register, because a put replaces the whole value.
    */
   projection?: string[];
 }

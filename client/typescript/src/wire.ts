@@ -47,10 +47,6 @@ export function partitionKey(value: Bytes): Uint8Array {
   return key;
 }
 
-export function optionalPartitionKey(value: Bytes | undefined): Uint8Array | undefined {
-  return value === undefined ? undefined : partitionKey(value);
-}
-
 /** Accepts a page token or session token as bytes, or in its text form. `null` means no token. */
 export function token(value: Bytes | null | undefined, name: string): Uint8Array | undefined {
   if (typeof value !== "string") return optionalBytes(value ?? undefined, name);
@@ -156,8 +152,8 @@ export function fields(names: readonly string[] | undefined): string[] | undefin
   return copy;
 }
 
-export function slice(it: { index: number; of: number } | null | undefined): { slice?: number; slices?: number } {
-  if (it === undefined || it === null) return {};
+export function slice(it: { index: number; of: number } | undefined): { slice?: number; slices?: number } {
+  if (it === undefined) return {};
   checkOptions("`slice`", it);
   // The wire format would read a missing or zero count as all shards.
   if (it.index === undefined || !it.of) throw invalid("`slice` needs `index`, and an `of` of at least 1", "slice");
@@ -184,6 +180,11 @@ export function range(options: RangeOptions, select: pb.RangeSelect): pb.Range |
 /** Copies bytes out of a reply, so that keeping one value does not keep the whole reply in memory. */
 export function buffer(value: Uint8Array): Buffer {
   return Buffer.from(value);
+}
+
+/** Leaves an empty prefix out, so that a listed definition is valid in the call that creates it. */
+export function keyPrefix(spec: { keyPrefix: Uint8Array }): { keyPrefix?: Buffer } {
+  return spec.keyPrefix.length > 0 ? { keyPrefix: buffer(spec.keyPrefix) } : {};
 }
 
 export function header(body: ReplyBody): pb.ReplyHeader | undefined {
@@ -276,13 +277,13 @@ export function content(it: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change):
   };
 }
 
-/** The wire format uses 0 for an absent fencing number. */
 /** Returns whether the request or one of its items has the option `keepTtl`. */
 export function hasKeepTtl(body: RequestBody): boolean {
   if (body.case === "transact" || body.case === "batchWrite") return body.value.items.some((it) => it.keepTtl);
   return "keepTtl" in body.value && body.value.keepTtl;
 }
 
+/** The wire format uses 0 for an absent fencing number. */
 export function found(it: pb.GetReply | pb.BatchRow): Found {
   const fence = it.$typeName === "hansa.v1.BatchRow" ? it.fence : it.header?.fence;
   return serializable({ found: it.found, ...content(it), fence: fence || undefined });

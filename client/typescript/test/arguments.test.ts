@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { describe, test, type TestContext } from "node:test";
 
-import { Client, jsonReplacer } from "hansa-client";
+import { Client, jsonReplacer, type Pages } from "hansa-client";
 
-import { ChangeKind } from "../src/generated/hansa/v1/kv_pb.js";
+import { ChangeKind, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { oneNode, received } from "./fake.js";
 import { failure, TIMEOUT } from "./support.js";
 
@@ -29,10 +29,12 @@ const CALLS: Record<string, unknown[]> = {
   overlap: ["k", "a", "b"],
   scan: ["k"],
   query: ["k", "a"],
+  queryIndex: ["k", "i", "a"],
   fields: ["k", "a"],
   members: ["k", "a"],
   partitionKeys: ["k"],
   put: ["k", "a", "v"],
+  touch: ["k", "a"],
   delete: ["k", "a"],
   clear: ["k", "a"],
   cas: ["k", "a", "v"],
@@ -41,6 +43,7 @@ const CALLS: Record<string, unknown[]> = {
   remove: ["k", "a", "e"],
   turn: ["k", "a", true],
   atomic: ["k", "a", [{ put: "v" }]],
+  batchWrite: ["k", [{ key: "a", put: "v" }]],
   lock: ["k", "a"],
   withLock: ["k", "a", () => {}],
   changes: ["k"],
@@ -54,10 +57,6 @@ const CALLS: Record<string, unknown[]> = {
 };
 
 const ROW_READS = ["get", "getUnless", "contains", "batchGet", "overlap"];
-const LISTS = [
-  ...["scan", "query", "fields", "members", "partitionKeys"],
-  ...["changes", "watch", "next", "consumer", "pull", "run", "consumers"],
-];
 
 describe("options", TIMEOUT, () => {
   test("every call rejects a condition, bound, time to live or level that it must not ignore", async (t) => {
@@ -76,14 +75,8 @@ describe("options", TIMEOUT, () => {
     for (const [target, name, args] of calls) {
       const invalid = { reason: "INVALID", applied: "no", call: name === "next" ? "changes" : name } as const;
       const ttls = ["ttl", "TTL_MS", "expiresIn"];
-      const conditions = ["if_absent", "IfAbsent", "ifExists"];
-      const bounds = ["prefix", "$lt"];
-      let fields = [...ttls, ...conditions, ...bounds, "consistency"];
-      if (target === Client) fields = [...ttls, "prefix", "consistency"];
-      else if (ROW_READS.includes(name)) fields = ["consistency"];
-      else if (LISTS.includes(name)) fields = ["ifExists", ...bounds, "consistency"];
-      else if (/^(ack|extend|export|(retry|delete)Consumer)$/.test(name)) fields = [...conditions, ...bounds];
-      else if (/^(delete|clear|\w+Consumer)$/.test(name)) fields = [...conditions, ...bounds, "consistency"];
+      const guarded = [...ttls, "if_absent", "IfAbsent", "ifExists", "startsWith", "$lt", "consistency"];
+      const fields = target === Client ? [...ttls, "prefix", "consistency"] : guarded;
       for (const field of fields) {
         await failure(call(target, name, ...args, { [field]: 1 }), { ...invalid, field });
       }
@@ -148,10 +141,23 @@ describe("options", TIMEOUT, () => {
     assert.deepEqual(node.requests, []);
   });
 
-  test("another unknown option warns once, and an undefined one asks for nothing", async (t) => {
+  test("an unknown option is an error, unless another call has it or it is part of a configuration", async (t) => {
     const [client, node] = await oneNode(t);
     const texts = warnings(t);
-    for (const options of [{ color: 1 }, { color: 2 }, { timeout: 5 }, { size: undefined }]) {
+    for (const [name, option, advice] of [
+      ["scan", "customer", "keyPrefix"],
+      ["scan", "owner", "keyPrefix"],
+      ["scan", "version", "`cas`"],
+      ["scan", "kye", "use `key`"],
+      ["clear", "srot", "use `sort`"],
+      ["get", "levle", "use `level`"],
+      ["put", "timeout", "use `deadlineMs`"],
+    ] as const) {
+      const error = await failure(call(client, name, ...(CALLS[name] ?? []), { [option]: "a" }), { field: option });
+      assert.ok(error.description.includes(advice), error.description);
+    }
+    await failure(call(Client, "connect", { endpoints: node.url, stayInRegoin: true }), { field: "stayInRegoin" });
+    for (const options of [{ pageSize: 1 }, { pageSize: 2 }, { keysOnly: undefined }]) {
       await call(client, "put", "k", "a", "v", options);
     }
     await call(client, "watch", "k", { from: "rows" });
@@ -159,11 +165,10 @@ describe("options", TIMEOUT, () => {
     assert.equal(other.endpoints().length, 1);
     await call(client, "batchGet", "k", [{ key: "a", sort: "s", value: "v", etag: "e", expiresAt: new Date() }]);
     assert.deepEqual(texts, [
-      "`put` does not have the option `color`, and ignores it",
-      "`put` does not have the option `timeout`, and ignores it: use `deadlineMs`",
+      "`put` does not have the option `pageSize`, and ignores it",
       "`connect` does not have the option `version`, and ignores it",
     ]);
-    assert.equal(node.requests.length, 5);
+    assert.equal(node.requests.length, 4);
   });
 
   test("an option whose absence widens nothing only warns", async (t) => {
@@ -191,44 +196,121 @@ describe("options", TIMEOUT, () => {
     assert.ok(texts.includes("`put` does not have the option `etag`, and ignores it"));
     await failure(call(client, "put", "k", "a", "v", { ...row, ifAbsent: true }), { field: "ifAbsent" });
   });
+});
 
-  test("an undefined bound or condition that the call does not have warns with advice", async (t) => {
-    const [client] = await oneNode(t);
-    const texts = warnings(t);
-    for (const [name, option, advice] of [
-      ["clear", "lt", "`query`"],
-      ["clear", "sortPrefix", "`query`"],
-      ["put", "ifEtag", "`cas`"],
-      ["delete", "ifValue", "`cas` with the value `null`"],
-      ["delete", "context", "deletes all siblings"],
-    ] as const) {
-      await call(client, name, ...(CALLS[name] ?? []), { [option]: undefined });
-      const [text = "", ...others] = texts.splice(0);
-      assert.ok(text.startsWith(`\`${option}\` is undefined`) && text.includes(advice) && others.length === 0, text);
-    }
-  });
+describe("missing values", TIMEOUT, () => {
+  const INVALID = { reason: "INVALID", applied: "no" } as const;
+  const bounds = ["gte", "gt", "lte", "lt"];
+  const filter = ["key", "keyPrefix", "sortPrefix", "slice", "fields"];
+  const NARROWING: Record<string, string[]> = {
+    get: ["fields"],
+    getUnless: ["fields"],
+    batchGet: ["fields"],
+    overlap: ["atLeast"],
+    scan: [...filter, ...bounds],
+    query: ["sortPrefix", "fields", ...bounds],
+    queryIndex: ["order", "prefix", "duplicates", "fields", ...bounds],
+    fields: ["fields", ...bounds],
+    members: bounds,
+    partitionKeys: ["keyPrefix"],
+    changes: filter,
+    watch: filter,
+    consumer: ["fields"],
+    atomic: ["ifEtag", "conditions"],
+    // The other options of these calls do not exist, so any value would be an error too.
+    put: ["ifAbsent", "ifEtag"],
+    delete: ["context", "ifValue"],
+    clear: ["sort", "field", "sortPrefix", "lt"],
+  };
+  const EMPTY = ["", Buffer.of(), new Uint8Array(), { type: "Buffer", data: [] }];
 
-  test("a narrowing option that is undefined keeps its meaning, with a warning", async (t) => {
+  test("an option that narrows a call must have a value", async (t) => {
     const [client, node] = await oneNode(t);
-    const texts = warnings(t);
-    client.scan("k");
-    client.scan("k", { key: undefined, keyPrefix: "a" });
-    await client.clear("k", "a", { sort: "" });
-    assert.equal(texts.length, 0);
-    await client.scan("k", { key: undefined }).toArray();
-    client.scan("k", undefined);
-    assert.deepEqual(
-      texts.splice(0).map((it) => it.includes("`query`")),
-      [true, true],
-    );
-    await client.clear("k", "a", { sort: undefined });
-    client.changes("k", { key: undefined });
-    client.watch("k", { keyPrefix: undefined });
-    await client.atomic("k", "a", [{ put: "v" }], { ifEtag: undefined });
-    assert.equal(texts.length, 4);
-    const sorts = node.requests.flatMap(({ body }) => (body.case === "clear" ? [body.value.sort?.length] : []));
-    assert.deepEqual(sorts, [0, undefined]);
+    for (const [name, options] of Object.entries(NARROWING)) {
+      for (const field of options) {
+        for (const value of [undefined, null, ...(/^(key|gte)$|prefix$/i.test(field) ? EMPTY : [])]) {
+          await failure(call(client, name, ...(CALLS[name] ?? []), { [field]: value }), { ...INVALID, field });
+        }
+      }
+    }
+    assert.deepEqual(node.requests, []);
   });
+
+  test("another restriction does not excuse a missing one", async (t) => {
+    const [client, node] = await oneNode(t);
+    const conditions = [{ absent: true }];
+    await failure(call(client, "scan", "k", { key: undefined, keyPrefix: "a" }), { field: "key" });
+    await failure(call(client, "clear", "k", "a", { sort: "s", field: undefined }), { field: "field" });
+    await failure(call(client, "atomic", "k", "a", [{ put: "v" }], { conditions, ifEtag: undefined }), INVALID);
+    assert.deepEqual(node.requests, []);
+  });
+
+  test("an argument or a definition must have a value", async (t) => {
+    const [client, node] = await oneNode(t);
+    const match = [{ source: "/a", type: "string" }];
+    for (const missing of [undefined, null, ""]) {
+      const mistakes: [string, ...unknown[]][] = [
+        ["query", "k", missing],
+        ["fields", "k", missing],
+        ["members", "k", missing],
+        ["clear", "k", missing],
+        ["scan", "k", missing],
+        ["partitionKeys", "k", missing],
+        ["changes", "k", missing],
+        ["watch", "k", missing],
+        ["changes", "k", { from: { cursor: missing } }],
+        ["listIndexes", missing],
+        ["listIndexes", missing, {}],
+        ["createConsumer", "c", { keyspace: "k", keyPrefix: missing }],
+        ["createIndex", "k", "i", { match, keyPrefix: missing }],
+        ["createIndex", "k", "i", { match, unique: missing }],
+        ["createKeyspaces", [{ name: "k", type: "set", regions: missing }]],
+        ["createKeyspaces", [{ name: "k", type: "set", regions: [] }]],
+      ];
+      for (const [name, ...args] of mistakes) await failure(call(client, name, ...args), INVALID);
+    }
+    assert.deepEqual(node.requests, []);
+  });
+
+  test("an empty value with a narrow meaning is sent", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => it.succeed({ rangeApplied: true, rows: [{ key: Buffer.from("a") }] });
+    const [row] = await client.query("k", "a", { gt: "", lte: "" }).toArray();
+    await client.clear("k", "a", { sort: "" });
+    await call(client, "clear", "k", "a", row);
+    await client.delete("k", "a", { sort: undefined, context: Buffer.of() });
+    await client.atomic("k", "a", [{ put: "v" }], { ifEtag: Buffer.of() });
+    const sent = node.requests.map(({ body }) => {
+      if (body.case === "scan") return body.value.range?.lower.value;
+      if (body.case === "clear") return body.value.sort;
+      return body.case === "delete" ? body.value.context : body.case === "atomic" && body.value.expectEtag;
+    });
+    assert.deepEqual(
+      sent.map((it) => it && it.length),
+      [0, 0, 0, 0, 0],
+    );
+  });
+
+  test("a listed definition without a prefix can be created again", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => it.succeed({ indexes: [{ spec: {} }], consumers: [{ spec: { keyspace: "k" } }] });
+    for (const { spec } of await client.listIndexes({ deadlineMs: 30_000 })) await client.createIndex("k", "i", spec);
+    for (const { spec } of await client.consumers()) await client.createConsumer("c", spec);
+    assert.equal(node.requests.length, 4);
+  });
+});
+
+test("a call without a level leaves the choice to the node", TIMEOUT, async (t) => {
+  const [client, node] = await oneNode(t);
+  node.handle = (it) => it.succeed({ rangeApplied: true, results: [{}] });
+  const writes = ["put", "touch", "delete", "clear", "increment", "add", "remove", "atomic", "batchWrite"];
+  for (const name of [...ROW_READS, ...writes]) await call(client, name, ...(CALLS[name] ?? []));
+  for (const name of ["scan", "query", "queryIndex", "fields", "members", "partitionKeys"]) {
+    const pages = (await call(client, name, ...(CALLS[name] ?? []))) as Pages<unknown>;
+    await Promise.all([pages.toArray(), pages.count()]);
+  }
+  await Promise.all([client.changes("k").next(), client.watch("k").next()]);
+  assert.deepEqual([...new Set(node.requests.map((it) => it.body.value.options?.level))], [Level.UNSPECIFIED]);
 });
 
 describe("results and errors", TIMEOUT, () => {

@@ -5,7 +5,14 @@ import { after, before, describe, test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
 import { status } from "@grpc/grpc-js";
-import { BATCH_ITEMS_MAX, HansaError, type BatchItem, type ItemWritten, type Session } from "hansa-client";
+import {
+  BATCH_ITEMS_MAX,
+  BatchWriteError,
+  HansaError,
+  type BatchItem,
+  type ItemWritten,
+  type Session,
+} from "hansa-client";
 
 import { Applied, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { Cluster, oneNode as topology } from "./cluster.js";
@@ -22,6 +29,11 @@ function written(result: ItemWritten | HansaError | undefined): ItemWritten {
   return result && !(result instanceof HansaError) ? result : assert.fail(result);
 }
 
+async function batchError(call: Promise<unknown>, expected: Partial<HansaError> = {}): Promise<BatchWriteError> {
+  const error = await failure(call, expected);
+  return error instanceof BatchWriteError ? error : assert.fail(error);
+}
+
 describe("batchWrite on a real node", TIMEOUT, () => {
   const cluster = new Cluster();
   let session: Session;
@@ -34,12 +46,13 @@ describe("batchWrite on a real node", TIMEOUT, () => {
   test("items succeed or fail separately", async () => {
     const put = (sort: string) => session.put("registers", "a", "old", { sort, level: "strong" });
     const [first, second] = await Promise.all([put("1"), put("2"), put("3")]);
-    const { results, failures, receipt } = await session.batchWrite("registers", [
+    const call = session.batchWrite("registers", [
       { key: "a", sort: "1", put: "new", ttlMs: 3_600_000, ifEtag: first.etag },
       { key: "a", sort: "2", put: "new", ifAbsent: true },
       { key: "a", sort: "3", delete: true, ifValue: "old" },
       { key: "", put: "new" },
     ]);
+    const { results, failures, receipt } = await batchError(call, { reason: "CONDITION_FAILED", applied: "maybe" });
     assert.deepEqual(
       failures.map((it) => `${it.index} ${it.error.reason}`),
       ["1 CONDITION_FAILED", "3 INVALID"],
@@ -89,12 +102,43 @@ describe("batchWrite on a real node", TIMEOUT, () => {
 });
 
 describe("batchWrite on fake nodes", TIMEOUT, () => {
+  test("a failed item fails the call, which is unapplied only if every item is", async (t) => {
+    const [client, node] = await oneNode(t);
+    const [rejected, unknown] = [failed("RATE_LIMITED"), failed("CONTENDED", Applied.MAYBE)];
+    for (const [results, applied, counts] of [
+      [[{}, rejected], "maybe", "1 of 2 items failed, and 1 succeeded"],
+      [[rejected, unknown], "maybe", "2 of 2 items failed (1 with an unknown outcome), and 0 succeeded"],
+      [[rejected, rejected], "no", "2 of 2 items failed, and 0 succeeded"],
+    ] as const) {
+      node.handle = (it) => it.succeed({ results });
+      const expected = { reason: "RATE_LIMITED", applied, temporary: applied === "no", unfinished: undefined };
+      const error = await batchError(client.batchWrite("k", increments(2), { throwOnFailure: undefined }), expected);
+      assert.ok(error.message.startsWith(`RATE_LIMITED: \`batchWrite\` in keyspace \`k\`: ${counts}`), error.message);
+      assert.equal(error.results.length, 2);
+      assert.equal(JSON.parse(JSON.stringify(error)).name, "BatchWriteError");
+    }
+  });
+
+  test("an item with an unknown outcome can be repeated from the error", async (t) => {
+    const [client, node] = await oneNode(t);
+    const requests = script(
+      [node],
+      (it) => it.succeed({ results: [{}, failed("CONTENDED", Applied.MAYBE)] }),
+      (it) => it.succeed({ results: [{}] }),
+    );
+    const items = increments(2);
+    for (const { index, error } of (await batchError(client.batchWrite("k", items))).failures) {
+      await client.batchWrite("k", items.slice(index, index + 1), { repeat: error.unfinished });
+    }
+    assert.equal(requests[1]?.requestId?.session, 77n);
+  });
+
   test("an unknown item has its own request ID, and retires the lane", async (t) => {
     const [client, node] = await oneNode(t);
     const errors = [];
     for (const applied of [Applied.NO, Applied.MAYBE, Applied.NO]) {
       node.handle = (it) => it.succeed({ results: [{ total: 0n }, failed("CONTENDED", applied)] });
-      const done = await client.batchWrite("k", increments(2));
+      const done = await client.batchWrite("k", increments(2), { throwOnFailure: false });
       assert.match(JSON.stringify(done), /"total":"0"/);
       errors.push(done.failures[0]?.error);
     }
@@ -113,7 +157,7 @@ describe("batchWrite on fake nodes", TIMEOUT, () => {
       (it) => it.break(),
       (it) => it.succeed({ results }),
     );
-    const { failures } = await client.batchWrite("k", increments(3));
+    const { failures } = await batchError(client.batchWrite("k", increments(3)), { applied: "maybe" });
     assert.equal(new Set(requests.map((it) => `${it.requestId?.session}-${it.requestId?.seq}`)).size, 1);
     assert.deepEqual(
       failures.map(({ error }) => `${error.reason} ${error.applied}`),
@@ -168,6 +212,7 @@ describe("batchWrite on fake nodes", TIMEOUT, () => {
       [/`turn` must be/, [{ key: "a", turn: "false" }]],
       [/all siblings/, [{ key: "a", delete: true, context: undefined }]],
       [/option `ttl`/, [{ ...put, ttl: 5000 }]],
+      [/true or false/, [put], { throwOnFailure: 0 }],
       [/set it in each item/, [put], { ttlMs: 5000 }],
       [/set it in each item/, [put], { ifAbsent: true }],
     ];

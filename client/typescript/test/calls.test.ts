@@ -332,7 +332,7 @@ describe("cancellation", TIMEOUT, () => {
 describe("pages", TIMEOUT, () => {
   test("a range that an older node ignored is an error", async (t) => {
     const [client, node] = await oneNode(t);
-    await failure(client.scan("k", { key: "a", gte: "" }).toArray(), { reason: "NOT_SERVED", applied: "no" });
+    await failure(client.scan("k", { key: "a", gte: "1" }).toArray(), { reason: "NOT_SERVED", applied: "no" });
     await client.scan("k", { key: "a", descending: false }).toArray();
     assert.deepEqual(
       node.requests.map(({ body }) => body.case === "scan" && !!body.value.range),

@@ -356,7 +356,9 @@ async function perform(op: string, target: unknown, args: Arguments): Promise<un
     case "purge_keyspaces":
       return client.purgeKeyspaces(args.get("names"));
     case "list_indexes":
-      return { indexes: (await client.listIndexes(keyspace())).map((it) => ({ ...it, ...it.spec })) };
+      return {
+        indexes: (await client.listIndexes(keyspace())).map((it) => ({ ...it, keyPrefix: Buffer.of(), ...it.spec })),
+      };
     case "verify_index": {
       const nodes = await client.verifyIndex(keyspace(), args.get("name"));
       return { nodes: nodes.map((it) => ({ ...it, error: it.error ?? "" })) };

@@ -26,6 +26,30 @@ for (const name of ["hansa-client", "hansa-client/testing"]) {
   import(name).then((imported) => require("node:assert").deepStrictEqual({ ...imported }, { ...require(name) }));
 }`;
 
+/** Only compiled. The types must reject `undefined` where it would widen a call, and accept it elsewhere. */
+const MISSING_VALUES = `
+import type { Client } from "hansa-client";
+export function calls(client: Client, text: string | undefined, etag: Buffer | undefined, ms: number | undefined) {
+  // @ts-expect-error
+  client.scan("k", { key: text });
+  // @ts-expect-error
+  client.scan("k", undefined);
+  // @ts-expect-error
+  client.query("k", "a", { lt: text });
+  // @ts-expect-error
+  client.watch("k", { keyPrefix: text });
+  // @ts-expect-error
+  client.listIndexes(text);
+  // @ts-expect-error
+  client.clear("k", "a", { sort: text });
+  // @ts-expect-error
+  client.delete("k", "a", { context: etag });
+  // @ts-expect-error
+  client.atomic("k", "a", [], { ifEtag: etag });
+  client.put("k", "a", "v", { sort: text, context: etag, ttlMs: ms, repeat: text, deadlineMs: ms });
+  client.query("k", "a", { pageToken: text, limit: ms });
+}`;
+
 const JEST = `
 const { Client, HansaError } = require("hansa-client");
 test("the client works", async () => {
@@ -82,7 +106,9 @@ test("the installed package works against the demo", { timeout: 600_000 }, async
   writeFileSync("fixture-module.test.mts", `${forJest}import { jest } from "@jest/globals";`);
   copyFileSync(new URL("../../frozen-time.ts", import.meta.url), "frozen-time.cts");
   const strict = ["--strict", "--target", "es2022", "--module", "nodenext", "--checkJs", "--outDir", "out"];
-  await run("tsc", ...strict, "start.mjs", "frozen-time.cts", ...programs.keys(), ...JEST_FILES);
+  writeFileSync("missing-values.mts", MISSING_VALUES);
+  const files = ["start.mjs", "frozen-time.cts", "missing-values.mts", ...programs.keys(), ...JEST_FILES];
+  await run("tsc", ...strict, "--exactOptionalPropertyTypes", ...files);
   env.HANSA_ENDPOINTS = await startDemo(t);
 
   await t.test("the quick start prints its documented output", async () => {

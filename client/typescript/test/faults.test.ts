@@ -77,7 +77,7 @@ test("every acknowledged strong increment counts exactly once under node kills",
 test("a cancelled strong increment can be repeated in another region", TIMEOUT, async () => {
   const [here, there] = await Promise.all(cluster.nodes.map((it) => cluster.client([it])));
   assert.ok(here && there);
-  await here.get("counters", "cancelled");
+  await here.get("counters", "cancelled", { level: "eventual" });
   const cancel = new AbortController();
   const call = here.increment("counters", "cancelled", 5, { level: "strong", signal: cancel.signal });
   // On an open connection, the request has been sent before this callback, and no reply can have been read.
@@ -96,10 +96,10 @@ test("a cancelled pull does not use up a try", TIMEOUT, async () => {
   await eventually(() => worker.pull({ waitMs: 0 }));
   const cancel = new AbortController();
   const cancelled = failure(worker.pull({ waitMs: 30_000, signal: cancel.signal }), { reason: "CANCELLED" });
-  await client.get("registers", "mail/1");
+  await client.get("registers", "mail/1", { level: "eventual" });
   cancel.abort();
   await cancelled;
-  await client.put("registers", "mail/1", "hello");
+  await client.put("registers", "mail/1", "hello", { level: "eventual" });
   const delivery = await eventually(async () => (await worker.pull())[0] ?? assert.fail("no delivery"));
   assert.deepEqual([delivery.attempt, delivery.change.value?.toString()], [1, "hello"]);
 });
@@ -110,7 +110,7 @@ test("a change stream continues at another node after a shutdown", TIMEOUT, asyn
   const serving = (await pages.next()).value.receipt.servedBy;
   let page = pages.next();
   await cluster.nodes.find((it) => it.name === serving)?.stop("SIGTERM");
-  await eventually(() => client.put("registers", "followed", "after"));
+  await eventually(() => client.put("registers", "followed", "after", { level: "eventual" }));
   while ((await page).value.changes.length === 0) page = pages.next();
   const { changes, receipt } = (await page).value;
   assert.equal(changes[0]?.value?.toString(), "after");

@@ -88,7 +88,8 @@ test("an existing or dropped keyspace is left alone", TIMEOUT, async () => {
   await isRejected();
   await client.dropKeyspaces(["precious"]);
   await isRejected();
-  await client.createKeyspaces(specs);
+  const undrop = ["keyspace", "undrop", "precious", "--endpoint", (await testNode()).endpoint];
+  await promisify(execFile)(BINARY, undrop, { env: ENVIRONMENT });
   assert.ok((await client.get("precious", "a")).found);
 });
 
