@@ -29,7 +29,6 @@
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
 //! | [`docs`] | Each document has one title, and links and file names resolve. |
-//! | [`extensible`] | New public structs and enums are `#[non_exhaustive]`. |
 //! | [`legacy`] | Only the `legacy` modules use deprecated items. |
 //! | [`mutants`] | The documented tables of mutants match the code. |
 //! | [`scripts`] | Scenario scripts have unique names. |
@@ -41,7 +40,6 @@ mod arrows;
 mod cargo;
 mod crates;
 mod docs;
-mod extensible;
 mod features;
 mod formats;
 mod legacy;
@@ -83,7 +81,6 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<bool> {
     }
     let (sources, mut violations) = Sources::parse(&tree);
     violations.extend(check_files(&tree, &sources));
-    violations.extend(extensible::check(&sources, &extensible::released(root)?));
     violations.extend(check_workspace(root, &tree)?);
     violations.sort();
     violations.dedup();

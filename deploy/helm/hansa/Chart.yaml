@@ -1,5 +1,5 @@
 apiVersion: v2
 name: hansa
 description: One region of a Hansa cluster
-version: 0.5.0
+version: 0.6.0
 kubeVersion: ">=1.30.0-0"

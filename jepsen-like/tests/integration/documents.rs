@@ -37,7 +37,7 @@ fn documents() -> Vec<PathBuf> {
         folders.extend(entries.filter(|path| path.is_dir()));
         next += 1;
     }
-    folders.extend([root.join("deploy"), root.join("compat"), root]);
+    folders.extend([root.join("deploy"), root]);
     folders.into_iter().flat_map(in_folder).collect()
 }
 

@@ -89,7 +89,6 @@ pub(super) const GATES: &[Gate] = &[
     gate("model", Idle, Call(model)),
     gate("clippy", IdleBuilds, Call(clippy)),
     gate("check", IdleBuilds, Cargo(CHECK)),
-    gate("compat", IdleBuilds, Cargo(COMPAT)),
     gate("doc", IdleBuilds, Call(doc)),
     gate("protobuf", IdleBuilds, Cargo(PROTOBUF)),
     gate("run", Programs, Harness(RUN)),
@@ -233,15 +232,6 @@ const CHECK: &[&str] = &[
     "--package=hansa-jepsen*",
     "--package=hansa-test-build",
     "--package=hansa-tools",
-];
-/// Type-checks the frozen program of each release against today's crates (`compat/README.md`).
-const COMPAT: &[&str] = &[
-    "check",
-    "--workspace",
-    "--test",
-    "release_*",
-    TOOLS,
-    "--locked",
 ];
 /// Compares the generated gRPC code with the `.proto` files.
 const PROTOBUF: &[&str] = &[

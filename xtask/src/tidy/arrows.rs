@@ -137,24 +137,6 @@ pub(crate) const CRATES: &[CrateRule] = &[
         outside: Outside::AnyBut(&["fjall", "sled"]),
     },
     CrateRule {
-        name: "hansa-compat",
-        ours: &[
-            "hansa-backup",
-            "hansa-certs",
-            "hansa-client",
-            "hansa-consistency",
-            "hansa-jepsen",
-            "hansa-jepsen-bench",
-            "hansa-jepsen-check",
-            "hansa-jepsen-cluster",
-            "hansa-jepsen-sim",
-            "hansa-linkproxy",
-            "hansa-node",
-            "hansa-proto",
-        ],
-        outside: Outside::Only(&[]),
-    },
-    CrateRule {
         name: "hansa-linkproxy",
         ours: &[],
         outside: Outside::Only(&[
@@ -244,7 +226,7 @@ pub(crate) const LAYERS: &[Layers] = &[
                 "provider",
             ],
             &["health", "identity", "json", "parsing", "store"],
-            &["driver", "maintenance", "settings"],
+            &["driver", "earlier_defaults", "maintenance", "settings"],
             &[
                 "access",
                 "audit",

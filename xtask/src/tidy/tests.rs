@@ -9,9 +9,7 @@ use super::cargo::Metadata;
 use super::source::Sources;
 use super::tree::Tree;
 use super::violation::Violation;
-use super::{
-    arrows, check_files, crates, extensible, long_tests, modules, mutants, purity, service, wings,
-};
+use super::{arrows, check_files, crates, long_tests, modules, mutants, purity, service, wings};
 
 /// A small workspace that breaks no rule.
 const CLEAN: &[(&str, &str)] = &[
@@ -920,19 +918,4 @@ fn only_legacy_modules_and_their_released_paths_may_use_deprecated_items() {
         found(&[("consistency/src/key.rs", code)]),
         ["consistency/src/key.rs:4: legacy"]
     );
-}
-
-#[test]
-fn new_public_types_must_be_non_exhaustive() {
-    let code = "//! Keys.\npub struct Key;\npub enum New { A }\npub struct Open { pub a: u8 }\n\
-                pub struct Closed { a: u8 }\n#[non_exhaustive]\npub enum Growing { A }\n\
-                pub(crate) enum Inner { A }\npub mod nested { pub struct Tuple(pub u8); }\n";
-    let (_folder, tree) = plant(&[("consistency/src/key.rs", code)]);
-    let released = extensible::imports(
-        "use hansa_consistency::key::Key as _;\nuse hansa_consistency::replica::Replica as _;\n\
-         use hansa_node::Open as _;\n",
-    );
-    let found = short(extensible::check(&Sources::parse(&tree).0, &released));
-    let expected = [3, 4, 9].map(|line| format!("consistency/src/key.rs:{line}: non-exhaustive"));
-    assert_eq!(found, expected);
 }

@@ -90,7 +90,7 @@ from ._types import (
     WriteResult,
 )
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 # protoc writes an application's own stubs to `hansa/v1`, which this package would otherwise hide.
 __path__ = _pkgutil.extend_path(__path__, __name__)
