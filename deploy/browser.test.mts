@@ -185,7 +185,10 @@ async function browsesKeysAndRanges(page: Page): Promise<void> {
   await call(a, "kv/put", { keyspace: "register", key: { base64: "//8=" }, value: { base64: "/w==" } });
   await call(a, "kv/atomic", { keyspace: "set", key: "cart", changes: ["AMBER", "SALT", "TEA"].map((add) => ({ add })) });
 
+  // A list has the keyspace's level unless the user chooses another.
+  const keyScan = page.waitForResponse((it) => it.url().endsWith("/kv/scan") && it.request().postDataJSON().keyspace === "register");
   await page.selectOption("#keyspace", "register");
+  assert.equal((await (await keyScan).json()).header?.level, "strong");
   await lists(page, "#keys a", [MARKUP, "base64 //8=", "orders"]);
   await page.locator("#keys a", { hasText: "base64" }).click();
   await hasCells(page, "base64 /w==");
@@ -218,7 +221,7 @@ async function browsesKeysAndRanges(page: Page): Promise<void> {
   await page.selectOption("#read-level", "strong");
   assert.equal((await (await strongScan).json()).header?.level, "strong");
   await hasCells(page, "SALT", "TEA", "WAX");
-  await page.selectOption("#read-level", "session");
+  await page.selectOption("#read-level", "default");
 }
 
 async function managesAnIndex(page: Page): Promise<void> {
@@ -455,7 +458,7 @@ async function showsTheCluster(): Promise<void> {
   for (const { name } of nodes) await shows(page, "#nodes tr", new RegExp(`^${name}.*voting.* stored.* free.*iB in use`));
   await shows(page, "#health", "serving eventual, session, strong, regional");
   if (screenshot) await page.screenshot({ path: screenshot });
-  await apply("keyspaces.added.type=register", "keyspaces.added.regions=a");
+  await apply("keyspaces.added.type=register", "keyspaces.added.regions=a", "keyspaces.added.replicas=1");
   await shows(page, "#keyspaces a", "added");
 
   await stop(processes[2], "SIGKILL");
@@ -498,7 +501,7 @@ async function eventsResumeBehindNginx(): Promise<void> {
     });
     return page;
   };
-  const put = (node: Node, key: string): Promise<void> => call(node, "kv/put", { keyspace: "register", key, value: "" });
+  const put = (node: Node, key: string): Promise<void> => call(node, "kv/put", { keyspace: "register", key, value: "", options: { level: "eventual" } });
   const stream = "/v1/changes/register?key_prefix=event&from=rows";
   await put(a, "event-1");
   const pages = [await follow("db.test", stream), await follow("shop.test", `http://db.test:${proxyPort}${stream}`)];

@@ -139,7 +139,7 @@ async function compareAndSet(node: Node, run: string): Promise<void> {
 
 async function countOnce(node: Node, other: Node, run: string): Promise<void> {
   const row = { keyspace: "stock", key: `${run}/bolts` };
-  const { header } = await node.call("get", row);
+  const { header } = await node.call("get", { ...row, options: { level: "eventual" } });
   const session = BigInt.asUintN(64, BigInt(Date.now()) * 1_000_003n + 1n).toString();
   const first = { session, seq: 1, issued_hlc: header.server_hlc };
   const level = "strong";
@@ -170,7 +170,7 @@ async function moveSession(first: Node, second: Node, run: string): Promise<void
 async function follow(first: Node, second: Node, run: string): Promise<void> {
   const [row, written] = [{ keyspace: "profiles", key: `${run}/followed` }, ["one", "two", "three"]];
   const { cursor } = await first.call("changes", row);
-  for (const value of written) await first.call("put", { ...row, value });
+  for (const value of written) await first.call("put", { ...row, value, options: { level: "eventual" } });
   const [told, until] = [[] as unknown[], Date.now() + 30_000];
   for await (const reply of changes([second, first], { ...row, cursor })) {
     told.push(...reply.changes.map((change) => change.value));

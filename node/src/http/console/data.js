@@ -3,7 +3,7 @@ import { kv } from "./api.js";
 import { describeRows, load, newList, offerMore, typedRange } from "./pages.js";
 import { change, changesOf, closeComparison, compare, offerWrites } from "./query.js";
 import { tableAddress } from "./tables.js";
-import { address, byId, content, count, element, fill, link, linkButton, offer, offerQuorumLevel, onSubmit, preview, row, say, tag, text, time } from "./view.js";
+import { address, byId, content, count, element, fill, link, linkButton, offer, offerLevels, onSubmit, preview, row, say, tag, text, time, unlessEmpty } from "./view.js";
 
 /** The pause in typing after which the key list is filtered, in milliseconds. */
 const TYPING_PAUSE = 250;
@@ -77,7 +77,7 @@ function listKeys() {
   byId("keys").replaceChildren();
   byId("more-keys").hidden = true;
   say("keys-note", "Loading …", "note");
-  loadKeys(newScan({ key_prefix: byId("prefix").value, range: { select: "partition_keys" } }));
+  loadKeys(newScan({ key_prefix: unlessEmpty(byId("prefix").value), range: { select: "partition_keys" } }));
 }
 
 function showChange() {
@@ -167,7 +167,7 @@ function relabelSort() {
 
 function listRows() {
   say("rows-note", "Loading …", "note");
-  return loadRows(newScan({ key, sort_prefix: getBytes("sort"), whole_sort: isOnMembers(), range: typedRange("") }));
+  return loadRows(newScan({ key, sort_prefix: unlessEmpty(getBytes("sort")), whole_sort: isOnMembers(), range: typedRange("") }));
 }
 
 /**
@@ -235,7 +235,7 @@ export function browse(name, opened, sort) {
   }
   const isNew = next.name !== keyspace?.name || next.type !== keyspace.type;
   keyspace = next;
-  for (const id of ["read-level", "level"]) offerQuorumLevel(id, next);
+  for (const id of ["read-level", "level"]) offerLevels(id, next);
   if (isNew) {
     byId("prefix").value = "";
     listKeys();

@@ -2,7 +2,7 @@
 import { call } from "./api.js";
 import { gauge } from "./nodes.js";
 import { closeSearch, fieldName, listDuplicates, openSearch } from "./search.js";
-import { byId, count, element, fill, linkButton, offer, offerQuorumLevel, onSubmit, preview, row, say } from "./view.js";
+import { byId, count, element, fill, linkButton, offer, offerLevels, onSubmit, preview, row, say, unlessEmpty } from "./view.js";
 
 const TYPES = ["string", "number", "bytes", "base64"];
 /** The largest number of `match` fields, and of `order` fields. */
@@ -78,7 +78,7 @@ export async function listIndexes() {
   byId("new-index").hidden = !selected;
   byId("map-field-label").hidden = byId("map-field").disabled = selected?.type !== "map";
   if (!selected) return fill("index-list", [], "Only register and map keyspaces can have indexes, and the cluster has none.");
-  offerQuorumLevel("search-level", selected);
+  offerLevels("search-level", selected);
   const number = (requested += 1);
   const reply = await indexes({ keyspace }).catch((error) => ({ indexes: [], error }));
   if (number <= shown) return;
@@ -113,7 +113,7 @@ async function drop({ keyspace, name }) {
 
 /** Creating a unique index again repeats its check. */
 const checkAgain = ({ keyspace, name, spec }) =>
-  changeIndex({ keyspace, name, create: spec }, "index-told", `Started another check of ${name}.`, `Another check of ${name} has already been started.`);
+  changeIndex({ keyspace, name, create: { ...spec, key_prefix: unlessEmpty(spec.key_prefix) } }, "index-told", `Started another check of ${name}.`, `Another check of ${name} has already been started.`);
 
 const COUNTS = ["rows", "missing", "entries", "stale"];
 /** The causes for which an index omits rows: the verification's count, the option that rejects such rows, and a description. */
@@ -179,11 +179,9 @@ async function create() {
   const spec = {
     match: typedFields("match"),
     order: typedFields("order"),
-    key_prefix: byId("index-key-prefix").value,
+    key_prefix: unlessEmpty(byId("index-key-prefix").value),
     map_field: byId("map-field").disabled ? undefined : byId("map-field").value,
     unique: byId("index-unique").checked,
-    require_json: byId("require-json").checked,
-    require_types: byId("require-types").checked,
     order_unencrypted: byId("order-unencrypted").checked,
   };
   byId("create-index").disabled = true;

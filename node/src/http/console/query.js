@@ -46,10 +46,9 @@ function describeFailure(error) {
 
 const confirmEmpty = () => confirm("The value is empty. Store an empty value in place of the current one?\n\nTo remove the row, use Delete instead.");
 
-/** Resolves to whether a put to a register may proceed. The user must confirm a put that would delete fields that the user cannot read. */
-async function confirmOverwrite({ keyspace, key, sort }, level) {
-  const hidesFields = await kv("get", { keyspace, key, sort }, level).then(projection, (error) => error.refusal?.reason === "NOT_JSON_OBJECT");
-  return !hidesFields || confirm("You can read only some fields of this row. A put replaces the whole value and deletes the hidden fields. Continue?");
+/** Whether a put to a register would delete fields that the user cannot read. */
+function hasHiddenFields({ keyspace, key, sort }, level) {
+  return kv("get", { keyspace, key, sort }, level).then((reply) => reply.found && Boolean(projection(reply)), (error) => error.refusal?.reason === "NOT_JSON_OBJECT");
 }
 
 /** Reads one row at every level. `where` has the fields of a GetRequest. */
@@ -107,7 +106,9 @@ export function offerWrites({ name: keyspace, type }, key, written) {
     // A double click must not increment twice.
     byId("write").disabled = true;
     try {
-      if (type === "register" && !(await confirmOverwrite(request, byId("level").value))) return;
+      if (type === "register" && (await hasHiddenFields(request, byId("level").value))) {
+        return say("told", "Nothing was written: you can read only some fields of this row, and a put would delete the others.", "bad");
+      }
       const [{ header }, took] = await timed(input === "value" ? "put" : "update", request, byId("level").value);
       say("told", `Written at level ${header.level} in ${time(took)}. Durable in ${header.receipt.durable_regions.join(", ")}.`, "good");
       written(request.sort);

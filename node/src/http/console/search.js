@@ -1,6 +1,6 @@
 // The form that queries one index with `Kv.QueryIndex`, and its results.
 import { describeRows, load, newList, offerMore, typedRange } from "./pages.js";
-import { byId, content, element, fill, link, offer, onSubmit, preview, row, say } from "./view.js";
+import { byId, content, element, fill, link, offer, onSubmit, preview, row, say, unlessEmpty } from "./view.js";
 
 /** The open index, as `Kv.Indexes` describes it. */
 let index;
@@ -67,7 +67,7 @@ async function loadRows(list) {
 function search() {
   const request = { keyspace: index.keyspace, index: index.name, duplicates: byId("search-duplicates").checked };
   // Numbers stay text, so that no digit is lost.
-  const conditions = { match: typedValues("search-match"), order: typedValues("search-fixed"), prefix: byId("search-prefix").value, range: typedRange("search-") };
+  const conditions = { match: typedValues("search-match"), order: typedValues("search-fixed"), prefix: unlessEmpty(byId("search-prefix").value), range: typedRange("search-") };
   say("found-note", "Loading …", "note");
   loadRows(newList("query_index", byId("search-all").checked ? request : { ...request, ...conditions }, byId("search-level").value));
 }

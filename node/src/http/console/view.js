@@ -61,10 +61,16 @@ export function offer(id, options) {
 /** The level at which a keyspace accepts conditional writes. */
 export const quorumLevel = (keyspace) => (keyspace.regional ? "regional" : "strong");
 
-/** Makes that level the last option of a list of levels. */
-export function offerQuorumLevel(id, keyspace) {
-  byId(id).lastElementChild.textContent = quorumLevel(keyspace);
+/** Offers the levels of a keyspace. The first option is its default level, which the node chooses. */
+export function offerLevels(id, keyspace) {
+  const isFirstOffer = byId(id).options[0]?.value !== "";
+  const chosen = isFirstOffer ? 0 : byId(id).selectedIndex;
+  offer(id, [["", "default"], ...["eventual", "session", quorumLevel(keyspace)].map((it) => [it, it])]);
+  byId(id).selectedIndex = chosen;
 }
+
+/** Leaves an empty key or prefix out of a request. The node rejects an empty one, which would cover everything. */
+export const unlessEmpty = (bytes) => (bytes === "" ? undefined : bytes);
 
 /** A button that looks like a link. */
 export const linkButton = (label, onclick) => Object.assign(element("button", "link", label), { onclick });
