@@ -91,6 +91,9 @@ pub const FORMAT_5: u8 = 5;
 #[doc(hidden)]
 pub const FORMAT_6: u8 = 6;
 
+/// The stored format that version 0.6.0 introduces.
+pub const FORMAT_7: u8 = 7;
+
 /// The ID under which a node's store votes on configurations. A store that may have lost a vote takes a new ID.
 pub type StoreName = u64;
 

@@ -27,6 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::access::{RULES_FILE, SECRETS_FILE};
 use crate::defaults::LEVELS_FILE;
 use crate::driver::DriverHandle;
+use crate::earlier_defaults;
 use crate::greeting::Greeting;
 use crate::identity::Identity;
 #[doc(hidden)]
@@ -52,14 +53,20 @@ pub fn initial_names(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
     let path = settings.data_dir.join(FILE);
     match read(&path) {
         Ok(Some(kept)) => names_of(&kept, settings),
-        Ok(None) => settings.names(),
+        Ok(None) => names_of_file(settings),
         Err(error) => {
             tracing::warn!(file = %path.display(), %error, "cannot read the local copy of the cluster configuration; \
                 using the topology file instead. If the node then fails to start, copy the configuration file from the \
                 data directory of another node");
-            settings.names()
+            names_of_file(settings)
         }
     }
+}
+
+fn names_of_file(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
+    let mut file = settings.topology_file();
+    file.use_earlier_defaults(earlier_defaults::count(&settings.data_dir));
+    file.names().map(Arc::new)
 }
 
 /// Whether a data directory has a copy of the configuration, which means that its node has been a cluster member.
@@ -193,19 +200,41 @@ fn remove_copies(dir: &Path) -> io::Result<()> {
 
 /// Makes the next startup use a new store and `configuration`. Returns `false` if the directory has no identity file.
 fn start_next_with(dir: &Path, configuration: &Configuration) -> io::Result<bool> {
+    // Write the `identity` file before the configuration, so that after a crash between the two writes, the node can still start with its
+    // topology file.
+    if !start_next_with_new_store(dir)? {
+        return Ok(false);
+    }
+    write(dir, configuration)?;
+    Ok(true)
+}
+
+/// Makes the next startup use a new store, with any topology. Returns `false` if the directory has no identity file.
+fn start_next_with_new_store(dir: &Path) -> io::Result<bool> {
     let path = dir.join("identity");
     let Some(identity) = Identity::read(&path).map_err(io::Error::other)? else {
         return Ok(false);
     };
-    // Write the `identity` file before the configuration, so that after a crash between the two writes, the node can still start with its
-    // topology file.
     let unused = Identity {
         layout: Vec::new(),
         ..identity.for_new_store()
     };
     unused.write(&path).map_err(io::Error::other)?;
-    write(dir, configuration)?;
     Ok(true)
+}
+
+/// Makes the next startup of a stopped node give `count` keyspaces the earlier defaults. If that changes their replicas, the node needs a
+/// new store. It then returns `false` and changes nothing if it has already stored data.
+pub(crate) fn adopt_earlier_defaults(
+    dir: &Path,
+    store: &dyn Store,
+    count: usize,
+    changes_replicas: bool,
+) -> io::Result<bool> {
+    if changes_replicas && !(holds_nothing(store)? && start_next_with_new_store(dir)?) {
+        return Ok(false);
+    }
+    earlier_defaults::record(dir, count).map(|()| true)
 }
 
 /// Applies each new configuration to a running node. No other task updates `LiveNames`, the shared handle to the node's current topology.
@@ -232,6 +261,9 @@ impl ConfigurationFollower {
             self.service.follow(Arc::clone(kept)).await;
         }
         self.catch_up().await;
+        for warning in self.service.weak_default_warnings() {
+            tracing::warn!("{warning}");
+        }
         drop(runtime.spawn(async move {
             while self.driver.next_status().await {
                 self.catch_up().await;
@@ -324,7 +356,11 @@ impl ConfigurationFollower {
         }
         let drift = match self.settings.is_fetched {
             true => 0,
-            false => names.described().drift_of(&self.file).len(),
+            false => {
+                let mut file = self.file.clone();
+                file.inherit_unstated(names.described());
+                names.described().drift_of(&file).len()
+            }
         };
         self.metrics.goes_by(names, drift);
         tracing::info!(

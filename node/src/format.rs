@@ -13,7 +13,7 @@ use hansa_consistency::unstable::Capability;
 pub const FORMAT: u8 = 1;
 
 /// The newest format of this version of Hansa.
-pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_6;
+pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_7;
 
 /// The environment variable that makes a development build act as the next version, for upgrade tests. The build then also reads and writes
 /// format `CURRENT + 1`. A release build rejects the variable.

@@ -59,6 +59,7 @@
 //!
 //! - `open.rs`: the directory's layout, and the checks at startup.
 //! - `identity.rs`: the file that ties the directory to one node.
+//! - `earlier_defaults.rs`: the keyspaces that keep the defaults of an earlier release.
 //! - `disk.rs`: the size and free space of the disk.
 //! - `maintenance.rs`: background compaction.
 //! - `scrub.rs`: background verification of all files and records.
@@ -102,6 +103,7 @@ mod dates;
 pub mod defaults;
 mod disk;
 pub mod driver;
+mod earlier_defaults;
 mod failure;
 mod feed;
 pub mod format;

@@ -27,6 +27,7 @@
 //! DATA/fetched-topology.toml  the first topology of a node that joined by URL (configuration.rs)
 //! DATA/site.toml              the first topology of an edge site (settings/site.rs)
 //! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
+//! DATA/earlier-defaults       the number of keyspaces that have the defaults of an earlier release (earlier_defaults.rs)
 //! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
 //! DATA/expiring               the keyspaces whose time to live cannot be removed (open/expiring.rs)
 //! DATA/access                 the access rules (access.rs)
@@ -77,6 +78,7 @@ use self::check::{Check, clear_suspect, is_suspect, try_mark_suspect};
 use self::heal::{Healing, Intent, Prepared};
 use self::key_provider::retry_during_outage;
 use self::renewal::{Renewal, old_stores};
+use crate::earlier_defaults;
 use crate::identity::{Identity, IdentityError, clear_waiting};
 use crate::mutant::{DiskMutant, DiskRules, core_rules};
 use crate::provider::Provider;
@@ -236,6 +238,8 @@ pub(crate) fn open_with(
     make_durable(plan.dir).map_err(io_error("creating the data directory", plan.dir))?;
     let lock = lock(plan.dir)?;
     let mut identity = identify(plan)?;
+    earlier_defaults::record(plan.dir, earlier_defaults::count(plan.dir))
+        .map_err(io_error("writing the file `earlier-defaults` in", plan.dir))?;
     let keyspaces: Vec<_> = plan.names.topology().unpurged_keyspaces().collect();
     let keys = provider
         .map(|it| retry_during_outage(stop, || Keyring::open(plan.dir, it, keyspaces.clone())));

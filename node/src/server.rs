@@ -17,11 +17,12 @@
 //! 6. The driver stops. Everything acknowledged is durable, and requests that are still open fail.
 //! 7. The remaining connections are cut, the store is closed, and the directory is unlocked.
 //!
-//! A node restarts within its process in five cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
+//! A node restarts within its process in these cases. It shuts down as above but keeps its listening sockets, and its supervisor sees
 //! no exit.
 //!
 //! - It learns that its region was evicted, and starts again with an empty store.
 //! - It has no data and its topology file conflicts with the cluster's configuration.
+//! - Its peers give the keyspaces of its topology file the defaults of an earlier release.
 //! - A peer reveals that it has lost its disk and has formed a separate cluster from an outdated topology file.
 //! - It has found damaged tables, which the next startup replaces.
 //! - A write failed while its disk was full, and the disk has room again.
@@ -336,6 +337,10 @@ impl StopReason {
         // Notify the supervisor only of a real stop and not of a restart, because a supervisor kills a process that announces its stop
         // and does not exit soon.
         match self {
+            StopReason::Offered(Offer::EarlierDefaults { .. }) => tracing::info!(
+                node,
+                "restarting with the levels and replicas that the cluster's keyspaces already have"
+            ),
             StopReason::Outdated(_) | StopReason::Offered(_) => {
                 tracing::info!(node, "restarting with an empty store")
             }
@@ -811,15 +816,12 @@ async fn take_offered(
 ) -> Result<(), ServeError> {
     let dir = settings.data_dir.clone();
     let take = move || -> io::Result<()> {
-        match offer {
-            Offer::FileConflicts(theirs) => {
-                if !configuration::begin_anew(&dir, &*store, &theirs)? {
-                    tracing::error!(
-                        "this node has data that was written with a topology different from the cluster's; export the data, then \
-                         start the node with an empty data directory"
-                    );
-                }
-            }
+        let is_taken = match offer {
+            Offer::FileConflicts(theirs) => configuration::begin_anew(&dir, &*store, &theirs)?,
+            Offer::EarlierDefaults {
+                count,
+                changes_replicas,
+            } => configuration::adopt_earlier_defaults(&dir, &*store, count, changes_replicas)?,
             Offer::StoreReplaced(theirs) => {
                 if configuration::abandon_store(&dir, &*store, &theirs)? {
                     tracing::error!(
@@ -828,7 +830,14 @@ async fn take_offered(
                          quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
                     );
                 }
+                true
             }
+        };
+        if !is_taken {
+            tracing::error!(
+                "this node has data that was written with a topology different from the cluster's; export the data, then start the node \
+                 with an empty data directory"
+            );
         }
         Ok(())
     };

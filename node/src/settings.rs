@@ -63,6 +63,8 @@ pub use self::storage::StorageSettings;
 pub(crate) use self::topology::address_problem;
 pub use self::topology::apply::ChangeRefused;
 pub use self::topology::change::{Change, Procedure};
+pub(crate) use self::topology::defaults::REGIONAL;
+pub use self::topology::defaults::Stated;
 pub(crate) use self::topology::edits::KeyspaceEdits;
 pub use self::topology::file::TopologySpec;
 pub use self::topology::fleet::{Fleet, NodePool};
@@ -70,7 +72,7 @@ pub use self::topology::names::{KeyspaceNames, Names, NodeNames};
 pub(crate) use self::topology::numbers::Reuse;
 pub use self::topology::protection::{KEYS_TYPE, Protection, Protections};
 #[doc(hidden)]
-pub use self::topology::requested::{KEEP_UNLISTED, RequestedTopology};
+pub use self::topology::requested::{KEEP_UNLISTED, RequestedTopology, UNDROP};
 pub use self::topology::zones::Zones;
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,

@@ -3,7 +3,7 @@
 //! A cluster uses a new record, message or rule only after all of its nodes read the format that introduces it. Code names the
 //! [`Capability`] that it needs instead of a format number.
 
-use crate::configuration::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_CONFIGURED};
+use crate::configuration::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_CONFIGURED};
 
 macro_rules! capabilities {
     ($($format:ident { $($variant:ident = $description:literal,)* })*) => {
@@ -87,6 +87,9 @@ capabilities! {
         StoredClockJump = "storing the time at which a jump of the clocks is adopted",
         Touch = "`touch`",
         AwsSettings = "the AWS settings of DynamoDB tables",
+    }
+    FORMAT_7 {
+        RegionalDefault = "the default level regional, which a regional keyspace has unless it sets another `default_level`,",
     }
 }
 

@@ -104,25 +104,6 @@ impl SavedIndex {
         .command()
     }
 
-    /// Like [`SavedIndex::command`], but with the option that rejects values that are not JSON.
-    pub fn command_requiring_json(&self) -> String {
-        SavedIndex {
-            require_json: true,
-            ..self.clone()
-        }
-        .command()
-    }
-
-    /// Like [`SavedIndex::command`], but with the option that rejects fields of a wrong type.
-    #[doc(hidden)]
-    pub fn command_requiring_types(&self) -> String {
-        SavedIndex {
-            require_types: true,
-            ..self.clone()
-        }
-        .command()
-    }
-
     /// The shell command that creates the index.
     pub fn command(&self) -> String {
         let mut options = String::new();
@@ -142,12 +123,6 @@ impl SavedIndex {
         }
         if self.unique {
             options += " --unique";
-        }
-        if self.require_json {
-            options += " --require-json";
-        }
-        if self.require_types {
-            options += " --require-types";
         }
         self.command_with("create", &options)
     }

@@ -175,10 +175,8 @@ impl Rules {
                 if self.put_erases_fields(name, user, names, id) {
                     let keyspace = names.keyspace_name(id);
                     warnings.push(format!(
-                        "users.{name}: the user can put registers of `{keyspace}` but can read or \
-                         write only some of their fields, and a put replaces the whole value, \
-                         which erases the other fields; remove the `put` permission, or store the \
-                         fields in a map"
+                        "users.{name}: the user can replace whole registers of `{keyspace}`, but can read only some of their fields, so \
+                         writing back a value would erase the others; add `fields` to the grant of `put`, or store the fields in a map"
                     ));
                 }
             }
@@ -186,7 +184,7 @@ impl Rules {
         warnings
     }
 
-    /// Whether the user can put some register of a keyspace or its parts, but can write or read only some of its fields.
+    /// Whether the user can replace some register of a keyspace or its parts, but can read only some of its fields.
     fn put_erases_fields(&self, name: &str, user: &User, names: &Names, id: KeyspaceId) -> bool {
         // The user's permissions change only at the prefixes of its grants and of the parts, so those prefixes represent all keys.
         let mut prefixes: BTreeSet<&[u8]> = self
@@ -213,7 +211,7 @@ impl Rules {
                     (get != none || scan != none) && get.is_limited() && scan.is_limited();
                 levels.iter().any(|level| {
                     let put = granted(Verb::Put, Some(*level));
-                    put != none && (put.is_limited() || reads_part)
+                    !put.is_limited() && reads_part
                 })
             })
         })

@@ -27,7 +27,8 @@ use tonic_health::server::HealthReporter;
 use crate::driver::Condition;
 use crate::limits::HEALTH_INTERVAL;
 use crate::service::Service;
-use crate::service::admin::health::{NotServing, REGIONAL};
+use crate::service::admin::health::NotServing;
+use crate::settings::REGIONAL;
 
 /// Keeps the health service up to date.
 pub struct Reporter {

@@ -56,6 +56,7 @@ fn names_with(value_type: &str, ttl: Option<&str>) -> Names {
             default_level: "eventual".to_owned(),
             mixing: "strong_wins".to_owned(),
             ttl: ttl.map(str::to_owned),
+            stated: crate::settings::Stated::ALL,
         }],
     })
     .unwrap()

@@ -154,6 +154,7 @@ impl Service {
             ]
             .concat(),
             omission_warnings: names.omission_warnings(),
+            default_warnings: self.weak_default_warnings(),
             restore_warnings: [self.restore_warnings(), self.consumer_warnings()].concat(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),
@@ -365,6 +366,12 @@ impl Service {
             let own = described.protections.get(name).into_iter();
             own.flat_map(|it| it.read_only.iter().cloned()).collect()
         };
+        let stated = |name| {
+            described
+                .keyspace(name)
+                .map(|it| it.stated)
+                .unwrap_or_default()
+        };
         let with_policy = |(id, it)| Some((id, (names.topology().keyspace(id)?, it)));
         let policies = names.named_keyspaces().filter_map(with_policy);
         let name_of =
@@ -385,8 +392,12 @@ impl Service {
                 regional: names.topology().is_regional(id),
                 replicas: u32::from(policy.replicas),
                 shards: u32::from(policy.shards),
-                default_level: self.default_levels().of(id).name().to_owned(),
-                topology_level: keyspace.default_level.name().to_owned(),
+                default_level: names
+                    .level_name(id, self.default_levels().of(id))
+                    .to_owned(),
+                topology_level: names.level_name(id, keyspace.default_level).to_owned(),
+                omits_level: !stated(&keyspace.name).level,
+                omits_replicas: !stated(&keyspace.name).replicas,
                 mixing: mixing_name(policy.mixing).to_owned(),
                 ttl_ms: policy.ttl.map_or(0, |ttl| ttl.as_millis() as u64),
                 restore: self.restore_of(id),

@@ -161,7 +161,8 @@ impl Service {
             Some(target.id)
         );
         self.kv.hot.note(&command);
-        self.check_default_unchanged(target, &command, options.as_ref())?;
+        let is_conditional = matches!(command, Command::CompareAndSet(..));
+        self.check_default_unchanged(target, is_conditional, options.as_ref())?;
         let options = self.write_options(options, default_level, within)?;
         Ok(lifetime.apply_to(options.request(command)))
     }

@@ -55,7 +55,7 @@ use crate::limits::{
 };
 use crate::settings::{
     ChangeRefused, Names, NodePool, Place, Problem, RequestedTopology, Reuse, SettingsError,
-    TopologySpec,
+    TopologySpec, UNDROP,
 };
 
 /// The state for tracking and changing the cluster's configuration. It is part of [`Service`].
@@ -272,7 +272,9 @@ fn requested_topology(
         }
     };
     let protected = protected | &names.application_keyspaces();
-    let requested = fleet.requested(&running, file, &request.set, &protected);
+    let mut set = request.set.clone();
+    set.retain(|it| !it.starts_with(UNDROP));
+    let requested = fleet.requested(&running, file, &set, &protected);
     requested.map_err(|error| {
         let is_of_override = |it: &Problem| matches!(it.place, Place::Flag(_));
         match error.problems.iter().any(is_of_override) {
@@ -384,7 +386,7 @@ impl Service {
         let planned = spawn_blocking(move || {
             // The work continues if its request is cancelled, so it holds the turn.
             let _turn = turn;
-            let wanted = match source {
+            let mut wanted = match source {
                 Source::Request { protected } => {
                     requested_topology(&names, &fleet, &request, &protected)?
                 }
@@ -394,6 +396,9 @@ impl Service {
                     omitted: Vec::new(),
                 },
             };
+            let undrop = request.set.iter().filter_map(|it| it.strip_prefix(UNDROP));
+            let undropped = names.undropping(&mut wanted.spec, &Vec::from_iter(undrop));
+            undropped.map_err(|it| Failure::change_refused(it.to_string()))?;
             let plan = |reuse| plan_topology(&names, &wanted, &request, &unable, now_ms, reuse);
             let upgraded = Reuse {
                 format: CURRENT,

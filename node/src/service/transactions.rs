@@ -13,7 +13,7 @@
 //!
 //! # Reading order
 //!
-//! 1. `transactions/items.rs`: `Kv.Transact`.
+//! 1. `transactions/items.rs`: `Kv.Transact`. `transactions/atomic.rs` converts a strong atomic write to that call.
 //! 2. This file: running a transaction.
 //! 3. `transactions/admission.rs` and `transactions/capacity.rs`: the first two limits.
 //! 4. `transactions/host.rs`: the protocol's access to the node, and recovery.
@@ -21,6 +21,7 @@
 //! 6. `transactions/purge.rs`: waiting for transactions before a keyspace is purged.
 
 mod admission;
+mod atomic;
 mod capacity;
 mod host;
 mod items;

@@ -140,10 +140,10 @@ nodes = [{ name = "ap-northeast-1", peer_address = "127.0.0.1:7203", client_addr
 # The other settings are optional:
 #   regions        Regions that hold the keyspace. Default: all regions.
 #                  To make a region read-only, list it as { name = "ap-northeast", read_only = true }.
-#   replicas       Replication factor within each region. Default: 1.
+#   replicas       Replication factor within each region. Default: 3 if every region has three nodes.
 #   shards         Number of shards. It cannot be changed later. Default: 64.
-#   default_level  Consistency level for requests that do not specify one: eventual, session or strong.
-#                  Default: eventual (strong for bundles and strong_only keyspaces).
+#   default_level  Consistency level for requests that do not specify one: eventual, session, strong or regional.
+#                  Default: strong (regional with quorum = "region", and session for quotas).
 #   mixing         strong_wins (the default) accepts writes at every level. strong_only accepts only strong writes.
 #   quorum         "region" offers the level regional in place of strong. It cannot be changed later.
 #   ttl            Default time to live for registers, such as "30s", "12h" or "90d". A write can override it.
@@ -167,6 +167,5 @@ type = "set"
 name = "locks"
 type = "register"
 shards = 16
-default_level = "strong"
 mixing = "strong_only"
 "#;

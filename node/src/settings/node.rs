@@ -105,14 +105,14 @@ impl Settings {
     pub fn new(
         node: &str,
         data_dir: PathBuf,
-        topology: TopologySettings,
+        topology: impl Into<TopologySpec>,
     ) -> Result<Settings, SettingsError> {
         let settings = Settings {
             node: node.to_owned(),
             data_dir,
-            topology,
             ..Settings::defaults()?
         };
+        let settings = settings.with_topology_file(topology.into());
         settings.check()?;
         Ok(settings)
     }

@@ -327,9 +327,10 @@ pub(super) fn topology(settings: &Settings) -> Result<TopologySpec, Problem> {
             regions: vec![REGION.to_owned()],
             replicas: 1,
             shards: 1,
-            default_level: "eventual".to_owned(),
+            default_level: "strong".to_owned(),
             mixing: "strong_wins".to_owned(),
             ttl: None,
+            stated: super::Stated::ALL,
         }],
     }))
 }

@@ -9,23 +9,25 @@
 //!
 //! 1. This file: the types and their validation.
 //! 2. `topology/file.rs`: parsing and printing `topology.toml`.
-//! 3. `topology/names.rs`: lookups between names and numbers.
-//! 4. `topology/numbers.rs`: assigning numbers to regions and nodes.
-//! 5. `topology/change.rs`: the differences between two topologies.
-//! 6. `topology/apply.rs`: the next topology, and the changes that a running cluster rejects.
-//! 7. `topology/requested.rs` and `topology/values.rs`: the keyspaces that a file does not list, and overrides with `--set`.
-//! 8. `topology/fleet.rs`: regions that specify only a node count.
-//! 9. `topology/dropped.rs`: dropped keyspaces.
-//! 10. `topology/protection.rs`: residency, read-only regions and encryption.
-//! 11. `topology/zones.rs`: the zones of nodes.
-//! 12. `topology/regional.rs`: keyspaces with regional quorums.
-//! 13. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
-//! 14. `topology/tables.rs`: the settings that endanger DynamoDB tables.
-//! 15. `topology/size.rs`: the limits that apply before a file is parsed.
-//! 16. `topology/edits.rs`: the changes that applications make to keyspaces.
+//! 3. `topology/defaults.rs`: the level and the replicas of a keyspace that does not state them.
+//! 4. `topology/names.rs`: lookups between names and numbers.
+//! 5. `topology/numbers.rs`: assigning numbers to regions and nodes.
+//! 6. `topology/change.rs`: the differences between two topologies.
+//! 7. `topology/apply.rs`: the next topology, and the changes that a running cluster rejects.
+//! 8. `topology/requested.rs` and `topology/values.rs`: the keyspaces that a file does not list, and overrides with `--set`.
+//! 9. `topology/fleet.rs`: regions that specify only a node count.
+//! 10. `topology/dropped.rs`: dropped keyspaces.
+//! 11. `topology/protection.rs`: residency, read-only regions and encryption.
+//! 12. `topology/zones.rs`: the zones of nodes.
+//! 13. `topology/regional.rs`: keyspaces with regional quorums.
+//! 14. `topology/keyspace_limits.rs`: the limits on the number of keyspaces.
+//! 15. `topology/tables.rs`: the settings that endanger DynamoDB tables.
+//! 16. `topology/size.rs`: the limits that apply before a file is parsed.
+//! 17. `topology/edits.rs`: the changes that applications make to keyspaces.
 
 pub(super) mod apply;
 pub(super) mod change;
+pub(super) mod defaults;
 mod dropped;
 pub(super) mod edits;
 pub(super) mod file;
@@ -50,6 +52,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
+use self::defaults::{REGIONAL, Stated};
 use self::file::TopologySpec;
 use self::protection::KEYS_TYPE;
 use super::problem::{Problem, SettingsError};
@@ -102,12 +105,11 @@ pub struct KeyspaceSettings {
     pub value_type: String,
     /// The regions that hold the keyspace. The default in a file is all regions.
     pub regions: Vec<String>,
-    /// The replicas of each shard in each region. The default in a file is 1.
+    /// The replicas of each shard in each region.
     pub replicas: u16,
     /// The number of shards. The default in a file is 64.
     pub shards: u16,
-    /// The level for requests that do not specify one: `eventual`, `session` or `strong`. The default in a file is `eventual`, or `strong`
-    /// for keyspaces of type `bundle` and for keyspaces that accept only strong writes.
+    /// The level for requests that do not specify one: `eventual`, `session`, `strong` or `regional`.
     pub default_level: String,
     /// Which writes the keyspace accepts: `strong_wins` accepts writes at every level, and `strong_only` accepts only strong writes. The
     /// default in a file is `strong_wins`.
@@ -116,6 +118,9 @@ pub struct KeyspaceSettings {
     /// expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
+    /// Whether the user has chosen `replicas` and `default_level`.
+    #[serde(skip)]
+    pub stated: Stated,
 }
 
 impl TopologySettings {
@@ -339,8 +344,8 @@ fn word_problems(field: &str, keyspace: &KeyspaceSettings) -> Vec<Problem> {
             "use register, counter, quota, set, distinct, multi, map, bundle or keys",
         );
     }
-    if level_from(&keyspace.default_level).is_none() {
-        let advice = "use eventual, session or strong";
+    if default_level_from(&keyspace.default_level).is_none() {
+        let advice = "use eventual, session, strong or regional";
         unknown("default_level", &keyspace.default_level, advice);
     }
     if mixing_from(&keyspace.mixing).is_none() {
@@ -449,6 +454,11 @@ pub fn level_from(word: &str) -> Option<Level> {
     [Level::Eventual, Level::Session, Level::Strong]
         .into_iter()
         .find(|level| level_name(*level) == word)
+}
+
+/// Parses a keyspace's `default_level`. The core calls level regional strong.
+fn default_level_from(word: &str) -> Option<Level> {
+    level_from(word).or((word == REGIONAL).then_some(Level::Strong))
 }
 
 /// The name of a level.

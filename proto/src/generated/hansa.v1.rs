@@ -883,14 +883,12 @@ pub struct IndexSpec {
     /// strong_only register keyspace without parts or `encrypted_by`.
     #[prost(bool, tag = "6")]
     pub unique: bool,
-    /// Rejects a write with INVALID if its value is not valid JSON, for example because it contains NaN. Otherwise such
-    /// a row is not indexed, and so is not checked for uniqueness. It requires `unique`, a field with a JSON pointer, and
-    /// version 0.4.0 on all nodes. A repeated creation can add it.
+    /// Whether a write fails with INVALID if its value is not valid JSON, for example because it contains NaN. A creation
+    /// always sets it for a unique index that has a field with a JSON pointer, and rejects it for other indexes.
     #[prost(bool, tag = "30")]
     pub require_json: bool,
-    /// Rejects a write with INVALID if a field of the index has a wrong type or exceeds its size limit. Otherwise such a
-    /// row is not indexed, and so is not checked for uniqueness. A field may still be absent or `null`. It requires
-    /// `unique` and stored format 6. A repeated creation can add it.
+    /// Whether a write fails with INVALID if a field of the index has a wrong type or exceeds its size limit. A field may
+    /// still be absent or `null`. A creation always sets it for a unique index, and rejects it for other indexes.
     #[prost(bool, tag = "31")]
     pub require_types: bool,
 }
@@ -4224,8 +4222,8 @@ pub struct KeyspaceDefinition {
     /// The default time to live in milliseconds, from 1 s to 3650 days. By default, values do not expire.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
-    /// `eventual`, `session` or `strong`. The default is `eventual`, or `strong` for a `bundle` or `strong_only` keyspace
-    /// with a global quorum.
+    /// `eventual`, `session`, `strong` or `regional`. The default is `strong`, `regional` with regional quorums, and
+    /// `session` for a `quota`.
     #[prost(string, tag = "4")]
     pub default_level: ::prost::alloc::string::String,
     /// `strong_wins` (the default) or `strong_only`.
@@ -4237,7 +4235,8 @@ pub struct KeyspaceDefinition {
     /// The regions that store the keyspace, in any order. The default is all regions.
     #[prost(string, repeated, tag = "7")]
     pub regions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The number of replicas of each shard in each region. The default is 1.
+    /// The number of replicas of each shard in each region. The default is 3 if every region has three nodes, 2 if
+    /// the only region has two nodes, and otherwise 1.
     #[prost(uint32, tag = "8")]
     pub replicas: u32,
     /// The number of shards. The default is 64.
@@ -4559,6 +4558,10 @@ pub struct StatusReply {
     /// most format 5.
     #[prost(uint32, tag = "65")]
     pub stored_format: u32,
+    /// A warning for each keyspace and unique index that is less safe than a new one would be, unless the user has chosen
+    /// that. Each names the command that ends it.
+    #[prost(string, repeated, tag = "70")]
+    pub default_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4802,8 +4805,8 @@ pub struct KeyspaceInfo {
     /// The number of shards.
     #[prost(uint32, tag = "5")]
     pub shards: u32,
-    /// The level that this node currently uses for requests that do not specify one: `eventual`, `session` or
-    /// `strong`.
+    /// The level that this node currently uses for requests that do not specify one: `eventual`, `session`,
+    /// `strong` or `regional`.
     #[prost(string, tag = "6")]
     pub default_level: ::prost::alloc::string::String,
     /// The policy for mixing strong writes with weaker writes: `strong_wins` or `strong_only`.
@@ -4841,6 +4844,12 @@ pub struct KeyspaceInfo {
     /// Distinguishes the keyspace from purged keyspaces of this cluster that had the same name. Absent before version 0.4.0.
     #[prost(uint32, optional, tag = "26")]
     pub number: ::core::option::Option<u32>,
+    /// Whether `topology_level` is a default that the user has not stated.
+    #[prost(bool, tag = "27")]
+    pub omits_level: bool,
+    /// Whether `replicas` is a default that the user has not stated.
+    #[prost(bool, tag = "28")]
+    pub omits_replicas: bool,
 }
 /// The restore of a keyspace from its predecessor, which is a keyspace of another cluster or a lost keyspace of this one. It
 /// concerns only readers whose position is from the predecessor. For the keyspace's own readers, the restored rows are changes.
@@ -7528,7 +7537,7 @@ pub struct ApplyTopologyRequest {
     /// Edits to apply on top of `file`, each in the form `PATH=VALUE`. A path is `keyspaces.NAME.FIELD`,
     /// `regions.NAME.FIELD` or `nodes.NAME.FIELD`. Setting `region` for a new node name adds that node. The
     /// value `none` removes a field. `nodes.NAME=none` removes a node, and regions and keyspaces are removed in
-    /// the same way.
+    /// the same way. `undrop=NAME` undoes the drop of a keyspace.
     #[prost(string, repeated, tag = "2")]
     pub set: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If not 0, the change applies only if this is the current epoch. Otherwise the call fails with
@@ -7547,7 +7556,7 @@ pub struct ApplyTopologyRequest {
     #[prost(bool, tag = "6")]
     pub back: bool,
     /// Dropped keyspaces whose data should be deleted immediately. By default, the data is kept for 24 hours,
-    /// and adding the keyspace again within that time restores it.
+    /// and no new keyspace can have the name within that time.
     #[prost(string, repeated, tag = "7")]
     pub purge: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The maximum rate at which each node copies data, in bytes per second. It applies only to the rebalancing

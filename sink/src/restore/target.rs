@@ -44,6 +44,8 @@ fn settings(info: &KeyspaceInfo) -> [(&'static str, String, Rule); 13] {
         name: _,
         number: _,
         restore: _,
+        omits_level: _,
+        omits_replicas: _,
     } = info.clone();
     let only_if = |condition: bool, value: String| if condition { value } else { String::new() };
     [
@@ -135,7 +137,7 @@ fn assignments(wanted: &KeyspaceInfo, topology: &TopologyReply) -> anyhow::Resul
     ensure!(
         !topology.dropped.iter().any(|it| it.name == *name),
         "keyspace `{name}` was dropped, but the cluster still has its data, which may be newer than \
-         the backup; to get that data back, create the keyspace again with its previous settings; \
+         the backup; to get that data back, run `hansa keyspace undrop {name}`; \
          to restore the backup beside it, use `restore --into` with another name"
     );
     let region = |name: &String| topology.regions.iter().find(|it| it.name == *name);

@@ -127,6 +127,8 @@ fn keyspace_table(info: &KeyspaceInfo) -> KeyspaceTable<'_> {
         default_level: _,
         number: _,
         restore: _,
+        omits_level: _,
+        omits_replicas: _,
     } = info;
     let mut holders = Vec::new();
     for name in regions {

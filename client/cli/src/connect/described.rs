@@ -3,7 +3,7 @@
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{
-    Fleet, KEYS_TYPE, KeyspaceSettings, NodePool, NodeSettings, Protection, RegionSettings,
+    Fleet, KEYS_TYPE, KeyspaceSettings, NodePool, NodeSettings, Protection, RegionSettings, Stated,
     TopologySettings, TopologySpec, Zones,
 };
 
@@ -49,6 +49,8 @@ fn add_keyspace(spec: &mut TopologySpec, keyspace: &KeyspaceInfo) {
         encrypted_by,
         read_only,
         regional,
+        omits_level,
+        omits_replicas,
         // These are not part of a topology file.
         default_level: _,
         number: _,
@@ -77,6 +79,10 @@ fn add_keyspace(spec: &mut TopologySpec, keyspace: &KeyspaceInfo) {
         default_level: topology_level,
         mixing,
         ttl: (ttl_ms > 0).then(|| span(ttl_ms)),
+        stated: Stated {
+            level: !omits_level,
+            replicas: !omits_replicas,
+        },
     });
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn check(
         let strong = strong_level_name(topology, key.shard().keyspace);
         let message = format!(
             "atomic writes to several rows do not support level {strong} in this keyspace; nothing was applied; \
-            use a transaction for registers, write at level eventual or session, or use a bundle keyspace"
+            request level eventual or session, or use a keyspace of type register or bundle"
         );
         return refuse(Reason::LevelNotSupported, message);
     }

@@ -14,6 +14,7 @@ use crate::lock::lock;
 use crate::metrics::{self, Metrics};
 use crate::service::Service;
 use crate::settings::Names;
+use crate::settings::REGIONAL;
 
 /// The levels that can be served now, weakest first. A node that is still fetching lost data serves none. An unresponsive disk
 /// prevents writes, as a full disk does.
@@ -41,9 +42,6 @@ fn is_cut_off_from_majority(status: &Status, names: &Names) -> bool {
     !status.peers.iter().any(|it| it.reachable)
         && names.named_keyspaces().any(|(id, _)| needs_peer(id))
 }
-
-/// The name of the level that the core calls `strong` in a regional keyspace.
-pub(crate) const REGIONAL: &str = "regional";
 
 /// The names of the levels. Level regional needs its quorums, and a node that accepts writes. It comes last, because scripts match the
 /// list of the other levels as text.

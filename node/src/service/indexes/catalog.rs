@@ -118,7 +118,7 @@ impl Definition {
         let key_prefix = str::from_utf8(&spec.key_prefix).map_err(|_| {
             Failure::invalid("create.key_prefix", "the key prefix must be valid UTF-8")
         })?;
-        let definition = Definition {
+        let mut definition = Definition {
             keyspace: id.0,
             number: 0,
             name: name.to_owned(),
@@ -134,6 +134,7 @@ impl Definition {
         let validated = definition.index(id)?.validate();
         validated.map_err(|why| Failure::invalid("create", why))?;
         definition.check_requirements()?;
+        definition.require_all();
         definition.check_keyspace(names)?;
         definition.check_unique(names)?;
         Ok(definition)

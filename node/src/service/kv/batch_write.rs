@@ -276,7 +276,8 @@ impl Service {
             }
         };
         self.kv.hot.note(&command);
-        self.check_default_unchanged(target, &command, batch.given.as_ref())?;
+        let is_conditional = matches!(command, Command::CompareAndSet(..));
+        self.check_default_unchanged(target, is_conditional, batch.given.as_ref())?;
         let mut request = item.options.request(command);
         request.ttl = wire::ttl(ttl_ms)?;
         request.keeps_ttl = keep_ttl;

@@ -1,7 +1,7 @@
 //! Applies a keyspace's default consistency level to requests that do not specify a level.
 
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Command, Reason, Refusal};
+use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::failure::Failure;
@@ -12,10 +12,10 @@ use crate::wire::request_ids::{has_attempt_number, is_after};
 impl Service {
     /// Rejects a retried write whose first attempt used the default level, unless that level is known for certain. Only the node
     /// that received the first attempt knows the level, and only if its default has not changed since.
-    pub(super) fn check_default_unchanged(
+    pub(in crate::service) fn check_default_unchanged(
         &self,
         target: Target,
-        command: &Command,
+        is_conditional: bool,
         options: Option<&v1::RequestOptions>,
     ) -> Result<(), Failure> {
         // The first attempt was certainly strong if the command is a compare-and-set, or if the keyspace has always been strong-only. A
@@ -23,7 +23,7 @@ impl Service {
         // (version 0), because a topology change may have made the keyspace strong-only after the first attempt.
         let was_strong_only = target.is_strong_only()
             && (target.policy.value_type == ValueType::Bundle || self.names().version() == 0);
-        let fixed = was_strong_only || matches!(command, Command::CompareAndSet(..));
+        let fixed = was_strong_only || is_conditional;
         let unnamed = i32::from(v1::Level::Unspecified);
         let id = options.and_then(|it| it.request_id.as_ref());
         let Some(id) = id.filter(|it| it.attempt > 0 && it.first_level == unnamed && !fixed) else {

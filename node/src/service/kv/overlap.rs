@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::limits::SCAN_ROWS_MAX;
-use hansa_consistency::request::Applied;
+use hansa_consistency::request::{Applied, Level};
 use hansa_proto::v1;
 
 use super::TransportTimeout;
@@ -33,12 +33,16 @@ impl Service {
         request: v1::OverlapRequest,
         within: TransportTimeout,
     ) -> Result<v1::OverlapReply, Failure> {
-        let (names, whole) = (self.names(), self.target(&request.keyspace)?.id);
-        let level = request.options.as_ref().map(v1::RequestOptions::level);
-        if level == Some(v1::Level::Strong) {
+        let (names, target) = (self.names(), self.target(&request.keyspace)?);
+        let (whole, level) = (target.id, request.options.as_ref().map(|it| it.level()));
+        let is_strong = match level.unwrap_or_default() {
+            v1::Level::Unspecified => target.default_level == Level::Strong,
+            level => level == v1::Level::Strong,
+        };
+        if is_strong {
             // The receipt and the duration of a strong read would reveal whether an element was added since the previous read.
-            let message =
-                "an overlap does not support level strong; use level eventual, bounded or session";
+            let message = "an overlap does not support level strong, even as the keyspace's default; request level eventual, bounded \
+                           or session";
             return Err(Failure::level_not_supported(message));
         }
         let deadline_ms = request.options.as_ref().map_or(0, |it| it.deadline_ms);

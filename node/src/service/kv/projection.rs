@@ -10,6 +10,7 @@
 //! # Invariants
 //!
 //! - Each row gets the fields that the caller has for the row's own key, also in a scan or a stream over a shorter prefix.
+//! - A write never removes a field that the caller may not write.
 //! - A value that cannot be parsed is never returned.
 //! - A page token or a cursor never points into a hidden field of a map, because it would contain the field's name or a set element.
 //!   Positions from a client are moved in the same way, so that forged positions cannot probe for hidden rows.
@@ -66,6 +67,23 @@ macro_rules! project_content {
     }};
 }
 use project_content;
+
+/// What a put can overwrite.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replaces {
+    AnyValue,
+    /// The put has the condition that its row is absent.
+    Nothing,
+}
+
+impl Replaces {
+    fn unless(is_absent: bool) -> Replaces {
+        match is_absent {
+            true => Replaces::Nothing,
+            false => Replaces::AnyValue,
+        }
+    }
+}
 
 /// The fields that one request may read and write.
 pub(in crate::service) struct Projection<'a> {
@@ -228,6 +246,7 @@ impl<'a> Projection<'a> {
         key: &[u8],
         field: Option<&v1::Field>,
         value: &[u8],
+        replaces: Replaces,
     ) -> Result<(), Failure> {
         if self.is_map {
             return self.check_field(Verb::Put, key, field);
@@ -235,6 +254,11 @@ impl<'a> Projection<'a> {
         let granted = self.granted(Verb::Put, key);
         if !granted.is_limited() {
             return Ok(());
+        }
+        if replaces == Replaces::AnyValue {
+            let consequence = "so it cannot replace a register, which would remove the other fields; write on the condition that the \
+                               row is absent, or store the fields in a keyspace of type map";
+            return Err(self.denied(Verb::Put, consequence));
         }
         let consequence = match object::has_only(value, &granted) {
             Some(true) => return Ok(()),
@@ -434,7 +458,9 @@ impl Projection<'_> {
                 keys.try_for_each(|it| self.check_field(Verb::Get, &it.key, it.field.as_ref()))
             }
             RequestBody::Members(it) => self.check_field(Verb::Scan, &it.key, it.field.as_ref()),
-            RequestBody::Put(it) => self.check_put(&it.key, it.field.as_ref(), &it.value),
+            RequestBody::Put(it) => {
+                self.check_put(&it.key, it.field.as_ref(), &it.value, Replaces::AnyValue)
+            }
             RequestBody::Delete(it) => self.check_delete(&it.key, it.field.as_ref()),
             RequestBody::Touch(it) => self.check_touch(&it.key, it.field.as_ref()),
             RequestBody::Update(it) => self.check_field(Verb::Update, &it.key, it.field.as_ref()),
@@ -455,8 +481,9 @@ impl Projection<'_> {
                 if matches!(it.expect, Some(Expect::ExpectValue(_))) {
                     self.check_value_condition(&it.key)?;
                 }
+                let replaces = Replaces::unless(it.expect == Some(Expect::ExpectAbsent(true)));
                 match &it.value {
-                    Some(value) => self.check_put(&it.key, field, value),
+                    Some(value) => self.check_put(&it.key, field, value, replaces),
                     None => self.check_delete(&it.key, field),
                 }
             }
@@ -467,7 +494,9 @@ impl Projection<'_> {
                 }
                 for change in &it.changes {
                     match &change.change {
-                        Some(Change::Put(value)) => self.check_put(&it.key, None, value)?,
+                        Some(Change::Put(value)) => {
+                            self.check_put(&it.key, None, value, Replaces::AnyValue)?
+                        }
                         Some(Change::Delete(_)) => self.check_delete(&it.key, None)?,
                         _ => {}
                     }

@@ -185,11 +185,7 @@ impl Service {
         options: Option<v1::RequestOptions>,
         within: Option<Duration>,
     ) -> Result<Options, Failure> {
-        // A scan runs at level strong only on request. Programs for version 0.2.0 expect it to work without a majority of regions.
-        let default = match target.default_level {
-            Level::Strong => Level::Session,
-            level => level,
-        };
+        let default = target.default_level;
         let options = wire::options(&self.names(), self.driver.now(), options, default, within)?;
         if !options.wishes.is_empty() {
             let message = "scans, set listings and index queries do not support level sla; use \

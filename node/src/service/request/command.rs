@@ -65,8 +65,6 @@ commands! {
 pub(super) enum ImplicitLevel {
     /// The keyspace's default level.
     Default,
-    /// The keyspace's default level, but session in place of strong. This applies to ranges of rows.
-    DefaultUpToSession,
     Strong,
     /// Eventual. The command has levels of its own, or reads a definition instead of the keyspace's rows.
     Unrelated,
@@ -76,10 +74,8 @@ impl Command {
     pub(super) fn implicit_level(self) -> ImplicitLevel {
         use Command::*;
         match self {
-            Get | Put | Delete | Touch | Clear | Update | Atomic | BatchGet | BatchWrite => {
-                ImplicitLevel::Default
-            }
-            Scan | Members | QueryIndex | Overlap => ImplicitLevel::DefaultUpToSession,
+            Get | Put | Delete | Touch | Clear | Update | Atomic | BatchGet | BatchWrite | Scan
+            | Members | QueryIndex | Overlap => ImplicitLevel::Default,
             CompareAndSet | Transact => ImplicitLevel::Strong,
             Changes | Pull | Ack | Consumers | Indexes => ImplicitLevel::Unrelated,
         }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::failure::Failure;
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::quorum::majority;
 use hansa_consistency::request::Level;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
@@ -40,6 +42,25 @@ impl Description {
         matches!(self.level, v1::Level::Strong | v1::Level::Regional)
     }
 
+    /// Rejects a request that is strong only by default, and needs more regions than the majority for which a strong write waits.
+    pub(super) fn check_ack_regions(&self, names: &Names, id: KeyspaceId) -> Result<(), Failure> {
+        let options = self.options.as_ref();
+        let wanted =
+            options.filter(|it| it.ack_regions > 0 && it.level() == v1::Level::Unspecified);
+        let Some(wanted) = wanted.filter(|_| self.level == v1::Level::Strong) else {
+            return Ok(());
+        };
+        let stored = majority(names.topology().voting_regions(id).count());
+        if (wanted.ack_regions as usize) < stored {
+            return Ok(());
+        }
+        let message = format!(
+            "the write would run at level strong, which waits for {stored} of the keyspace's regions and no more; lower \
+             `ack_regions`, or request level eventual or session"
+        );
+        Err(Failure::invalid("options.ack_regions", message))
+    }
+
     /// The work of other nodes that the request may wait for.
     pub(super) fn awaited(&self) -> Awaited {
         let options = self.options.as_ref();
@@ -65,9 +86,7 @@ impl Service {
     ) -> Description {
         let keyspace = names.keyspace(keyspace_of(body)).map(|(id, ..)| id);
         let level = match v1::Level::try_from(options.as_ref().map_or(0, |it| it.level)) {
-            Ok(v1::Level::Unspecified) => self
-                .implicit_level(names, keyspace, body)
-                .map_or(v1::Level::Unspecified, |it| wire::reached(it, None)),
+            Ok(v1::Level::Unspecified) => self.implicit_level(names, keyspace, body),
             requested => requested.unwrap_or(v1::Level::Unspecified),
         };
         Description {
@@ -84,7 +103,7 @@ impl Service {
         names: &Names,
         keyspace: Option<KeyspaceId>,
         body: &RequestBody,
-    ) -> Option<Level> {
+    ) -> v1::Level {
         let default = |id: KeyspaceId| match body {
             RequestBody::BatchWrite(_) => self.weakest_write_level(names, id),
             RequestBody::BatchGet(batch) => self.default_of_batch(id, batch),
@@ -99,13 +118,15 @@ impl Service {
             }
             _ => self.default_levels().of(id),
         };
-        match Command::of(body).implicit_level() {
-            ImplicitLevel::Default => keyspace.map(default),
-            ImplicitLevel::DefaultUpToSession => {
-                keyspace.map(default).map(|it| it.min(Level::Session))
-            }
-            ImplicitLevel::Strong => Some(Level::Strong),
-            ImplicitLevel::Unrelated => Some(Level::Eventual),
+        match (Command::of(body).implicit_level(), keyspace) {
+            (ImplicitLevel::Default, None) => v1::Level::Unspecified,
+            (ImplicitLevel::Default, Some(id)) => match default(id) {
+                Level::Strong if names.topology().is_regional(id) => v1::Level::Regional,
+                level => wire::reached(level, None),
+            },
+            // Two regions can both win a regional condition, so the caller must request that level.
+            (ImplicitLevel::Strong, _) => v1::Level::Strong,
+            (ImplicitLevel::Unrelated, _) => v1::Level::Eventual,
         }
     }
 }

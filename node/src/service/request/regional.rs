@@ -72,9 +72,10 @@ pub(super) fn check_region(
 pub(super) fn check_retry(
     names: &Names,
     region: RegionId,
-    options: Option<&v1::RequestOptions>,
+    request: &Description,
 ) -> Result<(), Failure> {
-    let options = options.filter(|it| it.level() == v1::Level::Regional);
+    let options = request.options.as_ref();
+    let options = options.filter(|_| request.level == v1::Level::Regional);
     let retry = options
         .and_then(|it| it.request_id.as_ref())
         .filter(|it| it.attempt > 0);

@@ -216,11 +216,12 @@ impl Service {
         call.principal.spend(self.driver.monotonic())?;
         for keyspace in request.keyspaces() {
             regional::check_level(names, *keyspace, request, body)?;
+            request.check_ack_regions(names, *keyspace)?;
             if request.level == v1::Level::Regional {
                 regional::check_region(names, *keyspace, self.region())?;
             }
         }
-        regional::check_retry(names, self.region(), request.options.as_ref())
+        regional::check_retry(names, self.region(), request)
     }
 
     /// Runs a request if the node serves clients, and records its outcome.

@@ -13,6 +13,7 @@ use hansa_proto::v1;
 use crate::access::Principal;
 use crate::defaults::Chosen;
 use crate::failure::Failure;
+use crate::health::is_site_id;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
 use crate::service::Service;
 use crate::service::indexes::Catalog;
@@ -97,6 +98,23 @@ impl Service {
         }
     }
 
+    /// A warning for each keyspace and index that is less safe than a new one would be, unless the user has chosen that.
+    pub(crate) fn weak_default_warnings(&self) -> Vec<String> {
+        let names = self.names();
+        let (spec, tuned) = (names.decided(), self.default_levels().chosen());
+        // The copies at an edge site cannot serve level strong.
+        let is_site = is_site_id(names.cluster_id());
+        let mut warnings = Vec::new();
+        for keyspace in &spec.topology.keyspaces {
+            if !is_site && tuned.level(&keyspace.name).is_none() {
+                warnings.extend(spec.weak_level_warning(keyspace));
+            }
+            warnings.extend(spec.few_replicas_warning(keyspace));
+        }
+        warnings.extend(self.lenient_index_warnings());
+        warnings
+    }
+
     /// Applies the default levels of a configuration, unless the node knows newer ones.
     pub(super) async fn take_decided_levels(self: &Arc<Service>, version: &Configuration) {
         match levels_in(version) {
@@ -145,7 +163,7 @@ fn wanted(target: Target, is_regional: bool, word: &str) -> Result<Option<Level>
         return Err(Failure::invalid("level", message));
     };
     if is_regional && level == Level::Strong {
-        let message = "this keyspace has regional quorums, so it does not offer level strong; use eventual or session";
+        let message = "this keyspace has regional quorums, so it does not offer level strong; use eventual or session, or set `default_level` to regional in the topology";
         return Err(Failure::invalid("level", message));
     }
     if !is_regional && target.is_strong_only() && level != Level::Strong {

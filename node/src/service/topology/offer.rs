@@ -23,13 +23,18 @@ use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Service;
 use crate::settings::{Names, Protections};
 
-/// A peer's configuration with which this node restarts, and the reason.
+/// A peer's topology with which this node restarts, and the reason.
 #[derive(Clone)]
 pub(crate) enum Offer {
     /// The node has no data, and its topology file conflicts with the configuration.
     FileConflicts(Arc<Configuration>),
     /// The node has lost its disk, and has served outside the cluster that has the configuration.
     StoreReplaced(Arc<Configuration>),
+    /// The peers have this node's topology file, but give `count` keyspaces the defaults of an earlier release.
+    EarlierDefaults {
+        count: usize,
+        changes_replicas: bool,
+    },
 }
 
 /// Whether a peer's configuration shows that node `me`, which uses the topology file `names`, has had another store.
@@ -91,6 +96,23 @@ impl Service {
         is_replaced
     }
 
+    /// Examines the handshake of an authenticated peer whose topology file seems to differ. If only the defaults differ, this node is
+    /// newer than the cluster's keyspaces, and must restart with the peer's values (`earlier_defaults.rs`).
+    pub(crate) fn offer_defaults(&self, digest: &[u8], layout: &[u64]) {
+        let names = self.names();
+        let changes_replicas = layout != names.layout();
+        if (self.is_unused() || !changes_replicas)
+            && let Some(count) = names.described().earlier_defaults_with_digest(digest)
+        {
+            self.topology
+                .offered
+                .send_replace(Some(Offer::EarlierDefaults {
+                    count,
+                    changes_replicas,
+                }));
+        }
+    }
+
     /// Waits for an offer with which this node must restart. A configuration that only conflicts with the file must also satisfy `fits`.
     pub(crate) async fn offered(
         &self,
@@ -99,7 +121,7 @@ impl Service {
         let mut offered = self.topology.offered.subscribe();
         let is_due = |offer: &Option<Offer>| match offer {
             Some(Offer::FileConflicts(theirs)) => fits(theirs),
-            Some(Offer::StoreReplaced(_)) => true,
+            Some(Offer::StoreReplaced(_) | Offer::EarlierDefaults { .. }) => true,
             None => false,
         };
         let due = offered.wait_for(is_due).await;

@@ -265,12 +265,14 @@ fn item_from_wire(names: &Names, item: v1::TransactItem) -> Result<Item, Failure
             "this option applies only to `put` and `add`; omit it",
         ));
     }
+    // An addition changes only the number, unless it names a time to live.
+    let keeps_ttl = item.keep_ttl || (matches!(change, Some(ItemChange::Add(_))) && ttl.is_none());
     Ok(Item {
         row,
         condition,
         change,
         ttl,
-        keeps_ttl: item.keep_ttl,
+        keeps_ttl,
         read: item.read,
     })
 }

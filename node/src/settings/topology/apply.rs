@@ -13,6 +13,7 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use hansa_consistency::unstable::Capability;
 
+use super::defaults::REGIONAL;
 use super::dropped::Dropped;
 use super::keyspace_limits;
 use super::names::layout;
@@ -153,9 +154,15 @@ impl Names {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
         let adds_zones = self.decided().zones.is_empty() && !next.zones.is_empty();
         let adds_regional = !next.regional.is_subset(&self.decided().regional);
+        let has_regional_default = |spec: &TopologySpec| {
+            (spec.topology.keyspaces.iter()).any(|it| it.default_level == REGIONAL)
+        };
+        let adds_regional_default =
+            has_regional_default(&next) && !has_regional_default(self.decided());
         for (is_needed, capability) in [
             (adds_zones, Capability::Zones),
             (adds_regional, Capability::RegionalKeyspaces),
+            (adds_regional_default, Capability::RegionalDefault),
         ] {
             if is_needed && !capability.is_in(reuse.format) {
                 return Err(ChangeRefused(upgrade_needed(capability)));

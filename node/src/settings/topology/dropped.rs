@@ -1,7 +1,7 @@
 //! Dropped keyspaces, which the topology no longer lists.
 //!
 //! A dropped keyspace keeps its number, by which stored data refers to it. Its replicas also keep its data until it is *purged*. Until
-//! then, a topology that lists the keyspace again restores it.
+//! then, the drop can be undone, and no other keyspace can have its name.
 //!
 //! A number is never reused, because cursors, stopped nodes and old disks may still refer to it. To keep the configuration small, only the
 //! most recently purged keyspaces keep their names and settings. Each of the others is reduced to a *placeholder*, which has only the
@@ -14,8 +14,9 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use serde::{Deserialize, Serialize};
 
+use super::defaults::Stated;
 use super::{level_name, mixing_name};
-use crate::limits::{DROPPED_KEPT_FOR, KEYSPACES_MAX};
+use crate::limits::{DROPPED_KEPT_FOR, KEYSPACES_MAX, NAME_BYTES_MAX};
 use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
 
 /// How many purged keyspaces keep their names and settings. Nodes before stored format 4 cannot read placeholders. With this value, the
@@ -56,6 +57,7 @@ impl Keyspace {
                 default_level: level_name(Level::Eventual).to_owned(),
                 mixing: mixing_name(Mixing::StrongWins).to_owned(),
                 ttl: None,
+                stated: Stated::default(),
             },
             restricted: false,
             encrypted_by: None,
@@ -151,36 +153,53 @@ impl Dropped {
     }
 
     /// A warning for each keyspace that a file has dropped by omission, until the keyspace is purged or restored.
-    pub(super) fn omission_warnings(&self, named: &TopologySpec) -> Vec<String> {
+    pub(super) fn omission_warnings(&self) -> Vec<String> {
         let warning = |it: &Keyspace| {
-            let all = self.among(named);
-            let mut settings = all.topology.keyspaces.get(it.number)?.clone();
-            // The same file may have removed nodes.
-            let regions = named.topology.regions.iter();
-            let holding = regions.filter(|it| settings.regions.contains(&it.name));
-            let nodes = holding.map(|it| it.nodes.len()).min()?;
-            settings.replicas = settings.replicas.min(nodes.try_into().ok()?);
-            let name = &settings.name;
-            let options = all
-                .fields_of(&settings)
-                .into_iter()
-                .filter_map(|(field, value)| {
-                    Some(match field {
-                        "type" => format!(" --type {}", value?),
-                        _ => format!(" --set {field}={}", value?),
-                    })
-                });
-            Some(format!(
+            let name = &it.settings.name;
+            format!(
                 "keyspace `{name}` was dropped because a topology file did not list it, and its data will be deleted 24 hours after the \
-                 drop; to bring it back, run `hansa keyspace create {name}{}`, or to delete it now, run `hansa keyspace drop {name} --purge`",
-                options.collect::<String>()
-            ))
+                 drop; to bring it back, run `hansa keyspace undrop {name}`, or to delete it now, run `hansa keyspace drop {name} --purge`"
+            )
         };
         let omitted = self
             .0
             .iter()
             .filter(|it| it.is_omitted && it.kept_until_ms.is_some());
-        omitted.filter_map(warning).collect()
+        omitted.map(warning).collect()
+    }
+
+    /// Adds the keyspaces in `undrop` to `wanted`, which is to follow `running`. A keyspace that exists is skipped, so that the request
+    /// can be repeated.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] if `wanted` creates a keyspace whose name still has data, or if a name in `undrop` has no data.
+    pub(super) fn undrop(
+        &self,
+        running: &TopologySpec,
+        wanted: &mut TopologySpec,
+        undrop: &[&str],
+    ) -> Result<(), ChangeRefused> {
+        if let Some((name, _)) = self.kept().find(|(name, _)| wanted.has_keyspace(name)) {
+            return Err(ChangeRefused::new(format!(
+                "cannot create keyspace `{name}`, because the data of a dropped keyspace of that name is kept for 24 hours; nothing \
+                 was changed. To start empty, first delete that data with `hansa keyspace drop {name} --purge`. To get it back, run \
+                 `hansa keyspace undrop {name}`"
+            )));
+        }
+        for name in undrop {
+            if wanted.has_keyspace(name) {
+                continue;
+            }
+            if !self.kept().any(|(it, _)| it == *name) {
+                return Err(ChangeRefused::new(format!(
+                    "there is no dropped keyspace `{name:.NAME_BYTES_MAX$}` whose data is still kept; nothing was changed. `hansa \
+                     topology status` lists the dropped keyspaces, and a purged keyspace can only be restored from a backup"
+                )));
+            }
+            wanted.copy_keyspace(&self.among(running), name);
+            wanted.fit_replicas(wanted.topology.keyspaces.len() - 1);
+        }
+        Ok(())
     }
 
     pub(super) fn mark_omitted(&mut self, name: &str) {
@@ -227,7 +246,7 @@ impl Dropped {
     /// Returns the dropped keyspaces after the change from `running` to `next`. Restored keyspaces get their old positions in `next`.
     ///
     /// # Errors
-    /// [`ChangeRefused`] if a keyspace is restored with incompatible settings, or if retained data would have no region.
+    /// [`ChangeRefused`] if retained data would have no region.
     pub(super) fn followed_by(
         &self,
         running: &TopologySpec,
@@ -262,24 +281,7 @@ impl Dropped {
                     purged_in_epoch: None,
                     is_omitted: false,
                 }),
-                (Some(known), Some(named)) => {
-                    let wanted = next
-                        .protections
-                        .get(&named.name)
-                        .cloned()
-                        .unwrap_or_default();
-                    let mut parts = next.protections.values();
-                    let gets_parts = parts.any(|it| it.part_of.as_ref() == Some(&named.name));
-                    let changes_quorum = known.is_regional != next.regional.contains(&named.name);
-                    check_restorable(
-                        settings,
-                        &protection,
-                        named,
-                        &wanted,
-                        gets_parts || changes_quorum,
-                    )?;
-                }
-                (None, Some(_)) => {}
+                (_, Some(_)) => {}
             }
         }
         let mut dropped = Dropped(dropped);
@@ -328,38 +330,12 @@ impl Dropped {
         };
         match self.kept().map(|(name, _)| name).find(is_nowhere) {
             Some(name) => Err(ChangeRefused::new(format!(
-                "no region would be left to hold the data of the dropped keyspace `{name}`; list or create it again to keep its data, \
+                "no region would be left to hold the data of the dropped keyspace `{name}`; keep its data with `hansa keyspace undrop {name}`, \
                  or delete the data permanently with `hansa keyspace drop {name} --purge` first"
             ))),
             None => Ok(()),
         }
     }
-}
-
-/// Checks that a dropped keyspace can be restored. The new settings must have the same type, shard count and encryption, and must not lift
-/// a residency restriction. The keyspace cannot gain a *part*, a separate keyspace that stores its keys with a given prefix, because the
-/// part would hide the existing rows with that prefix.
-fn check_restorable(
-    was: &KeyspaceSettings,
-    protected: &Protection,
-    is: &KeyspaceSettings,
-    wanted: &Protection,
-    changes_parts_or_quorum: bool,
-) -> Result<(), ChangeRefused> {
-    let fits = (&was.value_type, was.shards) == (&is.value_type, is.shards)
-        && (&protected.encrypted_by, &None) == (&wanted.encrypted_by, &wanted.part_of)
-        && protected.restricted <= wanted.restricted
-        && !changes_parts_or_quorum;
-    fits.then_some(()).ok_or_else(|| {
-        ChangeRefused::new(format!(
-            "the dropped keyspace `{name}` still has data; to restore the keyspace, define it as before (type {}, {} \
-             shards, the same quorum, residency and encryption, no parts), or to delete that data permanently and reuse the name, run `hansa topology apply \
-             --purge {name}` first",
-            was.value_type,
-            was.shards,
-            name = was.name
-        ))
-    })
 }
 
 impl TopologySpec {

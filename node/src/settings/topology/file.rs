@@ -8,13 +8,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use hansa_consistency::limits::REGIONS_MAX;
-use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
 use hansa_proto::v1;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{self, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::defaults::Stated;
 use super::protection::{KEYS_TYPE, Protection, Protections};
 use super::zones::{self, Zones};
 use super::{name_problem, protection, size, too_many_keyspaces, wrong_region_count};
@@ -63,7 +63,7 @@ struct TopologyFile {
     /// The keyspaces of the cluster.
     ///
     /// Default: no keyspaces
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     keyspaces: Vec<KeyspaceFile>,
 }
 
@@ -171,17 +171,19 @@ struct KeyspaceFile {
     /// Default: all regions
     regions: Option<Vec<Holder>>,
     /// Replication factor within each region: the number of nodes in the region that store each shard. It cannot exceed
-    /// the number of nodes in any region of the keyspace, except in a witness region.
+    /// the number of nodes in any region of the keyspace, except in a witness region. An existing keyspace keeps its
+    /// value if a file omits the field.
     ///
-    /// Default: `1`
+    /// Default: `3` if every region of the keyspace has three nodes, `2` if its only voting region has two nodes, and otherwise `1`
     replicas: Option<u16>,
     /// Number of shards that the keyspace is split into. It cannot be changed after the keyspace is created.
     ///
     /// Default: `64`
     shards: Option<u16>,
-    /// Consistency level for requests that do not specify a level: `eventual`, `session` or `strong`.
+    /// Consistency level for requests that do not specify a level: `eventual`, `session`, `strong` or `regional`. An existing
+    /// keyspace keeps its value if a file omits the field.
     ///
-    /// Default: `eventual` (`strong` if `type` is `bundle`, or if `mixing` is `strong_only` and `quorum` is `global`)
+    /// Default: `strong` (`regional` if `quorum` is `region`, and `session` if `type` is `quota`)
     default_level: Option<String>,
     /// How strong writes and weaker writes interact. `strong_wins` accepts writes at every level, and a strong write
     /// wins over concurrent weaker writes. `strong_only` rejects writes at the levels `eventual` and `session`.
@@ -274,11 +276,37 @@ impl TopologySpec {
         NodePool::default().parse(path, text)
     }
 
-    /// Formats the topology as the text of a topology file.
+    /// Formats the topology as the text of a topology file that states every setting.
     ///
     /// # Errors
     /// [`SettingsError`] for values that TOML cannot represent. A valid topology has no such values.
     pub fn to_text(&self) -> Result<String, SettingsError> {
+        toml_of(&self.file())
+    }
+
+    /// Like [`Self::to_text`], but a setting that the user has not stated is a comment. Applying the text therefore does not state it.
+    ///
+    /// # Errors
+    /// The errors of [`Self::to_text`].
+    pub fn to_editable_text(&self) -> Result<String, SettingsError> {
+        let mut file = self.file();
+        let keyspaces = std::mem::take(&mut file.keyspaces);
+        let mut text = toml_of(&file)?;
+        for (keyspace, settings) in keyspaces.iter().zip(&self.topology.keyspaces) {
+            text += "\n[[keyspaces]]\n";
+            for line in toml_of(keyspace)?.lines() {
+                let is_stated = match line.split_once(" = ") {
+                    Some(("replicas", _)) => settings.stated.replicas,
+                    Some(("default_level", _)) => settings.stated.level,
+                    _ => true,
+                };
+                text.extend([if is_stated { "" } else { "# " }, line, "\n"]);
+            }
+        }
+        Ok(text)
+    }
+
+    fn file(&self) -> TopologyFile {
         let region = |it: &RegionSettings| RegionFile {
             name: it.name.clone(),
             serves: self.witnesses.contains(&it.name).then_some(false),
@@ -288,16 +316,13 @@ impl TopologySpec {
             quorum: self.regional.contains(&it.name).then_some(Quorum::Region),
             ..KeyspaceFile::of(it, self.protection(&it.name))
         };
-        let text = toml::to_string(&TopologyFile {
+        TopologyFile {
             cluster_id: self.topology.cluster_id.clone(),
             epoch: self.topology.epoch,
             keep_unlisted_keyspaces: None,
             regions: self.topology.regions.iter().map(region).collect(),
             keyspaces: self.topology.keyspaces.iter().map(keyspace).collect(),
-        });
-        Ok(text.map_err(|error| {
-            Problem::new("topology", error.to_string(), "check the topology file")
-        })?)
+        }
     }
 
     /// Assigns numbers to the regions, nodes and keyspaces, as nodes use them.
@@ -376,6 +401,7 @@ impl TopologySpec {
         let all = self.topology.regions.iter().map(|it| it.name.clone());
         let all: Vec<String> = all.collect();
         self.topology.keyspaces.push(keyspace.settings(&all));
+        self.choose_defaults(self.topology.keyspaces.len() - 1);
         Ok(())
     }
 
@@ -393,6 +419,13 @@ impl TopologySpec {
             self.protections.insert(keyspace.to_owned(), protection);
         }
     }
+}
+
+fn toml_of(value: &impl Serialize) -> Result<String, SettingsError> {
+    let problem = |error: toml::ser::Error| {
+        Problem::new("topology", error.to_string(), "check the topology file")
+    };
+    Ok(toml::to_string(value).map_err(problem)?)
 }
 
 impl From<TopologySettings> for TopologySpec {
@@ -486,7 +519,7 @@ impl TopologyFile {
             regions.push(RegionSettings { name, nodes });
         }
         let keyspaces = self.keyspaces.into_iter().map(|it| it.settings(&all));
-        Ok(TopologySpec {
+        let mut spec = TopologySpec {
             topology: TopologySettings {
                 cluster_id: self.cluster_id,
                 epoch: self.epoch,
@@ -497,7 +530,9 @@ impl TopologyFile {
             witnesses,
             zones,
             regional,
-        })
+        };
+        (0..spec.topology.keyspaces.len()).for_each(|at| spec.choose_defaults(at));
+        Ok(spec)
     }
 }
 
@@ -544,30 +579,26 @@ impl KeyspaceFile {
         (protection != Protection::default()).then(|| (self.name.clone(), protection))
     }
 
-    /// Fills in the defaults of omitted fields. `all` lists the cluster's regions.
+    /// Fills in the defaults of omitted fields, except those of [`TopologySpec::choose_defaults`]. `all` lists the cluster's regions.
     fn settings(self, all: &[String]) -> KeyspaceSettings {
         let usual = match self.value_type.as_str() {
             KEYS_TYPE => Mixing::StrongOnly,
             _ => Mixing::StrongWins,
         };
         let mixing = self.mixing.unwrap_or_else(|| mixing_name(usual).to_owned());
-        // Strong-only keyspaces and bundles default to level strong, because they would reject every eventual write.
-        let level = match (mixing.as_str(), self.value_type.as_str()) {
-            _ if self.quorum == Some(Quorum::Region) => Level::Eventual,
-            ("strong_only", _) | (_, "bundle") => Level::Strong,
-            _ => Level::Eventual,
-        };
         let name = |(Holder::Named(name) | Holder::WithRole(Role { name, .. }))| name;
         let regions = self.regions.map(|it| it.into_iter().map(name).collect());
         KeyspaceSettings {
             name: self.name,
             value_type: self.value_type,
             regions: regions.unwrap_or_else(|| all.to_vec()),
-            replicas: self.replicas.unwrap_or(1),
+            stated: Stated {
+                level: self.default_level.is_some(),
+                replicas: self.replicas.is_some(),
+            },
+            replicas: self.replicas.unwrap_or_default(),
             shards: self.shards.unwrap_or(64),
-            default_level: self
-                .default_level
-                .unwrap_or_else(|| level.name().to_owned()),
+            default_level: self.default_level.unwrap_or_default(),
             mixing,
             ttl: self.ttl,
         }

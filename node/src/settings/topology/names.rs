@@ -15,12 +15,14 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
+use super::apply::ChangeRefused;
+use super::defaults::REGIONAL;
 use super::dropped::Dropped;
 use super::file::TopologySpec;
 use super::numbers::{Numbers, Reuse};
 use super::protection::{KEYS_TYPE, Protections};
 use super::zones::grouping;
-use super::{TopologySettings, level_from, mixing_from, ttl_from, value_type_from};
+use super::{TopologySettings, default_level_from, mixing_from, ttl_from, value_type_from};
 use crate::settings::problem::{Problem, SettingsError};
 
 /// The name, region and addresses of a node.
@@ -176,11 +178,13 @@ impl Names {
         let (text, numbers) = text
             .split_once(NUMBERS_FOLLOW)
             .map_or((&*text, None), |(text, numbers)| (text, Some(numbers)));
-        let numbers = numbers
+        let numbers: Option<Numbers> = numbers
             .map(serde_json::from_str)
             .transpose()
             .map_err(unreadable)?;
-        let decided = TopologySpec::from_text(Path::new("configuration"), text)?;
+        let mut decided = TopologySpec::from_text(Path::new("configuration"), text)?;
+        let stated = numbers.as_ref().map(|it| it.stated.clone());
+        decided.set_stated(&stated.unwrap_or_default());
         let mut described = decided.clone();
         let is_restricted = |name: &String| own.get(name).is_some_and(|it| it.restricted);
         for keyspace in described
@@ -205,9 +209,14 @@ impl Names {
     /// Encodes the topology and its numbers as the text for `Configuration::description`, which `Names::configured` decodes.
     pub(crate) fn description(&self) -> Result<String, SettingsError> {
         let mut text = self.decided.to_text()?;
-        if let Some(numbers) = &self.numbers {
+        let stated = self.decided.stated();
+        if self.numbers.is_some() || !stated.is_empty() {
+            let numbers = Numbers {
+                stated,
+                ..self.numbers()
+            };
             text.push(NUMBERS_FOLLOW);
-            text += &serde_json::to_string(numbers).map_err(unreadable)?;
+            text += &serde_json::to_string(&numbers).map_err(unreadable)?;
         }
         Ok(text)
     }
@@ -275,8 +284,25 @@ impl Names {
     pub(crate) fn omission_warnings(&self) -> Vec<String> {
         let numbers = self.numbers.iter();
         numbers
-            .flat_map(|it| it.dropped.omission_warnings(&self.decided))
+            .flat_map(|it| it.dropped.omission_warnings())
             .collect()
+    }
+
+    /// Adds the dropped keyspaces in `undrop` to `wanted`, with the settings that they had. Fails if `wanted` itself has a dropped keyspace.
+    pub(crate) fn undropping(
+        &self,
+        wanted: &mut TopologySpec,
+        undrop: &[&str],
+    ) -> Result<(), ChangeRefused> {
+        self.numbers().dropped.undrop(&self.decided, wanted, undrop)
+    }
+
+    /// The name of a level in a keyspace.
+    pub(crate) fn level_name(&self, id: KeyspaceId, level: Level) -> &'static str {
+        match level {
+            Level::Strong if self.topology.is_regional(id) => REGIONAL,
+            _ => level.name(),
+        }
     }
 
     /// The names of the existing keyspaces, and of the dropped keyspaces whose names the configuration still has.
@@ -675,7 +701,7 @@ fn policy(
     let holds_keys = keyspace.value_type == KEYS_TYPE;
     let names = KeyspaceNames {
         name: keyspace.name.clone(),
-        default_level: level_from(&keyspace.default_level)?,
+        default_level: default_level_from(&keyspace.default_level)?,
         restricted: own.restricted || holds_keys,
         holds_keys,
         encrypted_by: own.encrypted_by.as_deref().and_then(id_of),
@@ -738,7 +764,7 @@ pub(super) fn layout(spec: &TopologySpec) -> Vec<u64> {
 }
 
 /// Computes `Names::digest`. It hashes the parsed values, so that the digest does not depend on the formatting of the file.
-fn digest(described: &TopologySpec) -> u128 {
+pub(super) fn digest(described: &TopologySpec) -> u128 {
     let settings = &described.topology;
     let mut out = Encoder::record();
     out.bytes(settings.cluster_id.as_bytes());

@@ -21,6 +21,7 @@ use hansa_consistency::topology::Topology;
 use hansa_consistency::unstable::Capability;
 use serde::{Deserialize, Serialize};
 
+use super::defaults::StatedByName;
 use super::dropped::Dropped;
 use super::zones::Zones;
 use crate::limits::NODES_MAX;
@@ -86,6 +87,9 @@ pub(crate) struct Numbers {
     /// The existing keyspaces that applications have created. Versions before 0.5.0 remove these marks when they change the topology.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) application_keyspaces: BTreeSet<String>,
+    /// The settings that users have stated. Only the stored configuration uses this field, because its text has every setting.
+    #[serde(default, skip_serializing_if = "StatedByName::is_empty")]
+    pub(super) stated: StatedByName,
 }
 
 /// The holder of a node number.
@@ -114,6 +118,7 @@ impl Numbers {
             witnesses: BTreeSet::new(),
             previous_zones: Zones::new(),
             application_keyspaces: BTreeSet::new(),
+            stated: StatedByName::default(),
         };
         none.assigned(file, &|_| false, 0, 0)
     }

@@ -1,5 +1,6 @@
 //! Validates the keyspaces with `quorum = "region"`.
 
+use super::defaults::REGIONAL;
 use crate::settings::{KeyspaceSettings, Problem, TopologySpec};
 
 /// Returns the first problem of each keyspace.
@@ -34,7 +35,11 @@ fn problem(
             "use the same value in both keyspaces",
         ))
     } else if !is_regional {
-        None
+        (keyspace.default_level == REGIONAL).then_some((
+            "default_level",
+            "only a keyspace with regional quorums offers level regional",
+            "use strong, or create the keyspace with `quorum = \"region\"`",
+        ))
     } else if keyspace.value_type != "register" {
         Some((
             "quorum",
@@ -45,7 +50,7 @@ fn problem(
         Some((
             "default_level",
             "a regional keyspace does not offer level strong",
-            "use eventual or session; a request must name level regional itself",
+            "use regional, session or eventual",
         ))
     } else if own.encrypted_by.is_some() {
         Some((

@@ -5,12 +5,16 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::settings::{NodePool, Problem, SettingsError, TopologySpec};
+use crate::settings::{KeyspaceSettings, NodePool, Problem, SettingsError, TopologySpec};
 
 /// The override that has the effect of the file's key. Versions before 0.5.0 reject it, whereas they would ignore a new field of the
 /// request and drop the keyspaces.
 #[doc(hidden)]
 pub const KEEP_UNLISTED: &str = "keep_unlisted_keyspaces=true";
+
+/// The start of the override that undoes the drop of the keyspace whose name follows. A node of stored format 6 rejects it, whereas it
+/// would ignore a new field of the request and report success.
+pub const UNDROP: &str = "undrop=";
 
 /// The result of [`NodePool::requested`].
 #[doc(hidden)]
@@ -45,6 +49,7 @@ impl NodePool {
             Some((path, text)) => self.parse_for_change(path, text)?,
             None => (running.clone(), false),
         };
+        base.inherit_unstated(running);
         let keeps_all = has_key || !flag.is_empty();
         let (mut kept, mut omitted) = (Vec::new(), Vec::new());
         for name in running.topology.keyspaces.iter().map(|it| &it.name) {
@@ -79,11 +84,16 @@ impl TopologySpec {
     /// Whether the topology lists this keyspace.
     #[doc(hidden)]
     pub fn has_keyspace(&self, name: &str) -> bool {
-        self.topology.keyspaces.iter().any(|it| it.name == name)
+        self.keyspace(name).is_some()
+    }
+
+    /// The settings of a keyspace.
+    pub fn keyspace(&self, name: &str) -> Option<&KeyspaceSettings> {
+        self.topology.keyspaces.iter().find(|it| it.name == name)
     }
 
     /// Appends a keyspace of `running`, without the regions that this topology lacks.
-    fn copy_keyspace(&mut self, running: &TopologySpec, name: &str) {
+    pub(super) fn copy_keyspace(&mut self, running: &TopologySpec, name: &str) {
         let exists = |region: &String| self.topology.regions.iter().any(|it| it.name == *region);
         let all = running.topology.keyspaces.iter();
         let mut copy: Vec<_> = all.filter(|it| it.name == name).cloned().collect();

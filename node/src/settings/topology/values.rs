@@ -48,6 +48,11 @@ impl NodePool {
             plain.set_read_only(name, &BTreeSet::new());
         }
         let mut file: Table = plain.to_text()?.parse().map_err(unreadable)?;
+        // The text has every setting, but only the user's earlier choices and these assignments state one.
+        let is_assigned = |name: &str, field: &str| {
+            let mut all = set.iter().filter_map(|it| parts(it));
+            all.any(|it| (it.0, it.1, it.2) == ("keyspaces", name, field))
+        };
         let mut read_only = BTreeMap::new();
         for assignment in set {
             match parts(assignment) {
@@ -65,6 +70,13 @@ impl NodePool {
         }
         let text = toml::to_string(&file).map_err(unreadable)?;
         let mut next = TopologySpec::from_text(Path::new("set"), &text)?;
+        for keyspace in &mut next.topology.keyspaces {
+            if let Some(before) = topology.keyspace(&keyspace.name) {
+                let (name, stated) = (&before.name, &mut keyspace.stated);
+                stated.level &= before.stated.level || is_assigned(name, "default_level");
+                stated.replicas &= before.stated.replicas || is_assigned(name, "replicas");
+            }
+        }
         for (name, it) in &topology.protections {
             next.set_read_only(name, &it.read_only);
         }
@@ -74,6 +86,12 @@ impl NodePool {
                 .or_default()
                 .read_only
                 .clone_from(regions);
+        }
+        // The default of `replicas` depends on the read-only regions, which the text lacks.
+        for at in 0..next.topology.keyspaces.len() {
+            if !topology.has_keyspace(&next.topology.keyspaces[at].name) {
+                next.choose_defaults(at);
+            }
         }
         SettingsError::none_of(next.problems())?;
         next.protections.retain(|_, it| *it != Default::default());

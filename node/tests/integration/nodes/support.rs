@@ -43,6 +43,7 @@ fn keyspace(name: &str, value_type: &str, nodes: usize) -> KeyspaceSettings {
         default_level: "eventual".to_owned(),
         mixing: "strong_wins".to_owned(),
         ttl: None,
+        stated: hansa_node::settings::Stated::ALL,
     }
 }
 

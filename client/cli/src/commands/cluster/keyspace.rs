@@ -9,7 +9,7 @@ use hansa_client::admin::{HotKey, KeyspaceInfo, KeyspaceRestore, TopologyReply};
 use hansa_node::audit::timestamp;
 use serde_json::{Map, Value as Json, json};
 
-use super::topology::keyspaces::{CreateKeyspaceArgs, DropKeyspaceArgs};
+use super::topology::keyspaces::{CreateKeyspaceArgs, DropKeyspaceArgs, UndropKeyspaceArgs};
 use crate::connect::options::ConnectionOptions;
 use crate::connect::{answered, query_all};
 use crate::terminal::exit::{Code, Failure, code_after_printing};
@@ -22,7 +22,8 @@ pub(crate) enum KeyspaceCommand {
     #[command(after_help = "\
 This is a short form of `hansa topology apply`, and has the same requirements and output. If the keyspace already \
 exists with the given settings, the command succeeds. If it has other settings, the command exits with code 2 and \
-changes nothing. Creating a keyspace that was dropped less than 24 hours ago restores its data.
+changes nothing. A new keyspace is empty. While the data of a dropped keyspace of that name is kept, the command fails; \
+purge or undrop that keyspace first.
 
 Examples:
   hansa keyspace create orders --type register
@@ -32,13 +33,21 @@ Examples:
     /// Drop a keyspace, and delete its data after 24 hours
     #[command(after_help = "\
 This is a short form of `hansa topology apply`, and has the same requirements and output. Requests to the keyspace \
-are rejected immediately. To undo the drop before the data is deleted, create the keyspace again with its previous \
-settings. The command also succeeds if the keyspace does not exist.
+are rejected immediately. Until the data is deleted, `hansa keyspace undrop` undoes the drop, and no new keyspace \
+can have the name. The command also succeeds if the keyspace does not exist.
 
 Examples:
   hansa keyspace drop orders
   hansa keyspace drop orders --purge")]
     Drop(DropKeyspaceArgs),
+    /// Bring back a dropped keyspace with its data and settings
+    #[command(after_help = "\
+This works for 24 hours after the drop, unless the keyspace was purged. `hansa topology status` lists the dropped \
+keyspaces. The command also succeeds if the keyspace exists.
+
+Example:
+  hansa keyspace undrop orders")]
+    Undrop(UndropKeyspaceArgs),
     /// List keyspaces with their type, default level and placement
     #[command(after_help = "\
 The default level applies to requests that do not specify a level. Change it with `hansa tune apply`. Change the \
@@ -70,6 +79,7 @@ pub(crate) async fn run(
     match command {
         KeyspaceCommand::Create(args) => args.run(reach, output).await,
         KeyspaceCommand::Drop(args) => args.run(reach, output).await,
+        KeyspaceCommand::Undrop(args) => args.run(reach, output).await,
         KeyspaceCommand::List => list(reach, output).await,
         KeyspaceCommand::HotKeys => hot_keys(reach, output).await,
     }

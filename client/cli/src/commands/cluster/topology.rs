@@ -287,7 +287,7 @@ fn show(running: &RunningTopology, keeps_unlisted: bool) -> Result<CommandOutput
         )));
     }
     let key = lines(keeps_unlisted.then(|| KEEP_UNLISTED.replace('=', " = ")));
-    let file = running.gaps("# ") + &key + &described.to_text().map_err(wrong)?;
+    let file = running.gaps("# ") + &key + &described.to_editable_text().map_err(wrong)?;
     let json = json!({"epoch": described.topology.epoch, "file": file});
     Ok((json, file, Code::Ok))
 }
@@ -453,8 +453,10 @@ fn plan_restarts(wanted: &TopologySpec, running: &RunningTopology) -> Result<Pla
 fn drift(file: &File<'_>, listed: &TopologySpec, running: &RunningTopology) -> CommandOutput {
     let mut groups = BTreeMap::<Vec<Change>, Vec<&str>>::new();
     for (node, its) in &running.by_node {
+        let mut listed = listed.clone();
+        listed.inherit_unstated(&its.described);
         let changes = match its.version {
-            0 => its.described.changes_to(listed),
+            0 => its.described.changes_to(&listed),
             _ => {
                 let wanted = its.pool.requested(
                     &its.described,
@@ -462,7 +464,7 @@ fn drift(file: &File<'_>, listed: &TopologySpec, running: &RunningTopology) -> C
                     &[],
                     &its.application_keyspaces,
                 );
-                let mut changes = its.described.drift_of(listed);
+                let mut changes = its.described.drift_of(&listed);
                 let kept = wanted.map(|it| it.kept).unwrap_or_default();
                 changes.retain(|it| {
                     it.dropped_keyspace()

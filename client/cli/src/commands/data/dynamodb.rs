@@ -72,7 +72,7 @@ Examples:
 
 #[derive(Args, Debug)]
 pub(crate) struct InitArgs {
-    /// Number of replicas in each region, for the keyspaces that the command creates [default: 1]
+    /// Number of replicas in each region, for the keyspaces that the command creates [default: as for `hansa keyspace create`]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// Number of shards of the keyspaces dynamodb and dynamodb-regional; cannot be changed later [default: 64]

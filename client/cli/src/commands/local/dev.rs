@@ -159,8 +159,7 @@ fn settings(args: &DevArgs, files: &Files) -> anyhow::Result<Settings> {
         dynamodb::keyspaces(1)
     );
     let spec = TopologySpec::from_text(Path::new("topology.toml"), &text)?;
-    let mut settings = Settings::new(NAME, files.path().join("data"), spec.topology)?;
-    settings.regional = spec.regional;
+    let mut settings = Settings::new(NAME, files.path().join("data"), spec)?;
     settings.is_fetched = true;
     let [grpc, http, dynamodb] = ports(args)?.map(|port| SocketAddr::new(args.host, port));
     settings.listen = grpc;

@@ -45,6 +45,7 @@ pub(crate) fn topology(shape: Shape) -> TopologySettings {
     let names: Vec<String> = (0..shape.regions).map(|n| region(n).name).collect();
     let keyspace = |(name, value_type, mixing): &(&str, &str, &str)| KeyspaceSettings {
         ttl: None,
+        stated: hansa_node::settings::Stated::ALL,
         name: (*name).to_owned(),
         value_type: (*value_type).to_owned(),
         // The keyspace `remote` is stored only in the last region.

@@ -1,14 +1,13 @@
-//! The options `require_json` and `require_types`, with which a unique index rejects values that it would omit. An existing index can
-//! gain them, but never loses them.
-//!
-//! An earlier version decodes a catalog that has such an option, but ignores the option and omits it when it changes the catalog. The first
-//! use of `require_json` therefore requires that every node has reported its support, and `require_types` requires stored format 6.
+//! The properties `require_json` and `require_types`, with which a unique index rejects the writes that it cannot check. Every new unique
+//! index has them. An index from stored format 6 or earlier may lack them, and gains them when its creation is repeated.
 
-use hansa_consistency::unstable::{Capability, Reason};
+use hansa_backup::indexes::SavedIndex;
+use hansa_consistency::unstable::Capability;
+use hansa_proto::v1;
 
 use super::{Catalog, Definition};
 use crate::failure::Failure;
-use crate::format::upgrade_needed;
+use crate::format::upgrade_needed_for;
 use crate::service::Service;
 
 impl Definition {
@@ -16,6 +15,12 @@ impl Definition {
     fn reads_json(&self) -> bool {
         let mut fields = self.matched.iter().chain(&self.ordered);
         fields.any(|it| it.0.starts_with('/'))
+    }
+
+    /// Makes a unique index reject every write that it cannot check.
+    pub(super) fn require_all(&mut self) {
+        self.require_types = self.unique.is_some();
+        self.require_json = self.unique.is_some() && self.reads_json();
     }
 
     pub(super) fn check_requirements(&self) -> Result<(), Failure> {
@@ -54,60 +59,43 @@ impl Catalog {
     }
 }
 
-/// Checks the report of one node. `is_supported` is `None` if the node has not reported.
-fn check_support(node: &str, is_supported: Option<bool>) -> Result<(), Failure> {
-    match is_supported {
-        Some(true) => Ok(()),
-        Some(false) => Err(Failure::change_refused(format!(
-            "node `{node}` runs a version that ignores `require_json`; nothing was changed. Upgrade all nodes first, or create the \
-             index without this option and add it later"
-        ))),
-        None => Err(Failure::rejected(
-            Reason::NotHere,
-            format!(
-                "this node does not know whether node `{node}` supports `require_json`, because it has not heard from that node; \
-                 nothing was changed. Retry when that node is running, or create the index without this option and add it later"
-            ),
-        )),
-    }
-}
-
 impl Service {
-    /// Rejects a definition with an option unless all nodes enforce it. An evicted node serves no strong writes, so it does not count.
+    /// Rejects a unique index unless all nodes enforce its requirements.
     pub(in crate::service::indexes) fn check_nodes_enforce_requirements(
         &self,
         definition: &Definition,
     ) -> Result<(), Failure> {
         if definition.require_types && !self.try_allows(Capability::RequireTypes)? {
-            let message = upgrade_needed(Capability::RequireTypes);
+            let message = upgrade_needed_for("new unique indexes", Capability::RequireTypes);
             return Err(Failure::change_refused(message));
-        }
-        let applied = self.applied_catalog();
-        if !definition.require_json || applied.catalog.definitions().any(|it| it.require_json) {
-            return Ok(());
-        }
-        let (names, status) = (self.names(), self.driver.status());
-        for (node, _) in names.members() {
-            let is_evicted = status.peers.iter().any(|it| it.node == node && it.evicted);
-            if node != self.node && !is_evicted {
-                let report = self.heard().of(node);
-                check_support(names.node_name(node), report.map(|it| it.checks_values))?;
-            }
         }
         Ok(())
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn require_json_is_rejected_for_an_older_node_and_delayed_for_an_unknown_node() {
-        assert!(check_support("eu-1", Some(true)).is_ok());
-        let older = check_support("eu-1", Some(false)).unwrap_err();
-        assert_eq!(older.reason, "CHANGE_REFUSED");
-        let unknown = check_support("eu-1", None).unwrap_err();
-        assert!(unknown.has_reason(Reason::NotHere) && unknown.message.contains("`eu-1`"));
+    /// A warning for each unique index that lacks a requirement, with the command that adds it.
+    pub(in crate::service) fn lenient_index_warnings(&self) -> Vec<String> {
+        let (names, applied) = (self.names(), self.applied_catalog());
+        let warning = |index: &Definition| {
+            let (mut strict, keyspace) = (index.clone(), names.keyspace_name(index.keyspace()));
+            strict.require_all();
+            (strict != *index && names.keyspace(keyspace).is_some()).then(|| {
+                let saved = SavedIndex::of(&v1::IndexInfo {
+                    keyspace: keyspace.to_owned(),
+                    name: index.name.clone(),
+                    spec: Some(index.spec()),
+                    ..v1::IndexInfo::default()
+                });
+                format!(
+                    "the unique index `{}` of keyspace `{keyspace}` accepts writes that it cannot check, which can be duplicates; to \
+                     reject them, run `{}`",
+                    index.name,
+                    saved.command()
+                )
+            })
+        };
+        let all = applied.catalog.definitions();
+        all.filter(|it| it.unique.is_some())
+            .filter_map(warning)
+            .collect()
     }
 }

@@ -5,7 +5,7 @@ use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::transact_item::{Change, Expect};
 
-use super::{OPTION, Projection, Reported, object, project_content};
+use super::{OPTION, Projection, Replaces, Reported, object, project_content};
 use crate::access::fields::Fields;
 use crate::access::grant::Verb;
 use crate::failure::Failure;
@@ -56,7 +56,11 @@ impl<'a> Projection<'a> {
         }
         match &item.change {
             None => Ok(()),
-            Some(Change::Put(value)) => self.check_put(key, None, value).map_err(|it| it.at("put")),
+            Some(Change::Put(value)) => {
+                let replaces = Replaces::unless(item.expect == Some(Expect::Found(false)));
+                self.check_put(key, None, value, replaces)
+                    .map_err(|it| it.at("put"))
+            }
             Some(Change::Delete(_)) => self.check_delete(key, None),
             Some(Change::Add(_)) => {
                 match item_verbs(item).find(|verb| self.granted(*verb, key).is_limited()) {

@@ -24,6 +24,7 @@ use super::sweep::Sweep;
 use super::view::Download;
 use crate::failure::Failure;
 use crate::service::Service;
+use crate::settings::UNDROP;
 use crate::wire::Target;
 
 /// How often the site asks the hub for its grants.
@@ -404,10 +405,16 @@ impl Follower<'_> {
                 let unloaded = |it: &Bytes| (it.clone(), Download::default());
                 shown.downloads = granted.downloads.iter().map(unloaded).collect();
             }
-            let set = vec![
-                format!("keyspaces.{name}.type={}", granted.r#type),
-                format!("keyspaces.{name}.shards={SHARDS}"),
-            ];
+            let set = match service.names().dropped().any(|(it, _)| it == name) {
+                // The dropped keyspace may have writes that the hub lacks.
+                true => vec![format!("{UNDROP}{name}")],
+                false => vec![
+                    format!("keyspaces.{name}.type={}", granted.r#type),
+                    format!("keyspaces.{name}.shards={SHARDS}"),
+                    // A copy of the hub's rows cannot serve level strong.
+                    format!("keyspaces.{name}.default_level=eventual"),
+                ],
+            };
             service
                 .decide(&v1::ApplyTopologyRequest {
                     set,

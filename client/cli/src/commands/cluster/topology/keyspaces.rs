@@ -1,4 +1,4 @@
-//! `hansa keyspace create` and `drop`: short forms of `hansa topology apply`.
+//! `hansa keyspace create`, `drop` and `undrop`: short forms of `hansa topology apply`.
 //!
 //! Each command reads the current *topology* (the cluster's regions, nodes and keyspaces), and applies its change only
 //! if the topology still has the same *epoch* (version number). It therefore never modifies a keyspace that someone
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hansa_client::admin::ApplyTopologyRequest;
-use hansa_node::settings::{Span, is_name};
+use hansa_node::settings::{Span, UNDROP, is_name};
 
 use super::{NodeTopology, RunningTopology, TargetTopology, apply};
 use crate::commands::local::config::wrong;
@@ -38,8 +38,8 @@ pub(crate) struct CreateKeyspaceArgs {
     /// Default time to live, such as 10m or 30d [default: values do not expire]
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     ttl: Option<Duration>,
-    /// Level of requests that do not specify one [default: eventual, or strong if only strong writes are accepted]
-    #[arg(long, value_name = "LEVEL", value_parser = ["eventual", "session", "strong"])]
+    /// Level of requests that do not specify one [default: strong; regional with `--quorum region`; session for a quota]
+    #[arg(long, value_name = "LEVEL", value_parser = ["eventual", "session", "strong", "regional"])]
     default_level: Option<String>,
     /// Whether writes of all levels are accepted, or only strong writes [default: strong_wins]
     #[arg(long, value_name = "HOW", value_parser = ["strong_wins", "strong_only"])]
@@ -50,7 +50,7 @@ pub(crate) struct CreateKeyspaceArgs {
     /// Regions that store the keyspace, separated by commas [default: all regions]
     #[arg(long, value_name = "LIST")]
     regions: Option<String>,
-    /// Number of replicas in each region [default: 1]
+    /// Number of replicas in each region [default: 3 if every region has three nodes; 2 if the only region has two; otherwise 1]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// Number of shards; cannot be changed later [default: 64]
@@ -71,6 +71,15 @@ pub(crate) struct DropKeyspaceArgs {
     /// Delete the data now instead of after 24 hours; this cannot be undone
     #[arg(long)]
     purge: bool,
+    #[command(flatten)]
+    waiting: WaitOptions,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct UndropKeyspaceArgs {
+    /// Name of the dropped keyspace
+    #[arg(value_parser = name)]
+    name: String,
     #[command(flatten)]
     waiting: WaitOptions,
 }
@@ -99,11 +108,12 @@ fn assignment(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// The `topology apply` options that are equivalent to a `keyspace create` or `keyspace drop` command.
+/// The `topology apply` options that are equivalent to a `keyspace` command.
 #[derive(Default)]
 struct KeyspaceChange {
     set: Vec<String>,
     purge: Vec<String>,
+    undrop: Option<String>,
     /// Printed once the change is committed.
     note: Option<String>,
 }
@@ -153,16 +163,9 @@ impl CreateKeyspaceArgs {
                 )));
             }
         }
-        let note = current.has_dropped(name).then(|| {
-            format!(
-                "the dropped keyspace `{name}` was restored with its data, which may be newer than any backup; to delete \
-                 that data permanently, run `hansa keyspace drop {name} --purge` and create it again"
-            )
-        });
         Ok(KeyspaceChange {
             set,
-            purge: Vec::new(),
-            note,
+            ..KeyspaceChange::default()
         })
     }
 }
@@ -195,9 +198,7 @@ pub(crate) async fn ensure_strong_registers(
                 set: Vec::new(),
                 waiting,
             };
-            let change = args.change(current)?;
-            all.set.extend(change.set);
-            all.note = change.note.or(all.note);
+            all.set.extend(args.change(current)?.set);
         }
         Ok(all)
     })
@@ -230,11 +231,27 @@ impl DropKeyspaceArgs {
             change.purge.push(name.clone());
         } else {
             change.note = Some(format!(
-                "the data of `{name}` is kept for 24 hours after the drop; to delete it now, run \
+                "the data of `{name}` is kept for 24 hours after the drop; to get it back, run `hansa keyspace undrop {name}`, or to delete it now and free the name, run \
                  `hansa keyspace drop {name} --purge`"
             ));
         }
         change
+    }
+}
+
+impl UndropKeyspaceArgs {
+    pub(crate) async fn run(
+        &self,
+        reach: &ConnectionOptions,
+        output: Output,
+    ) -> Result<Code, Failure> {
+        commit(reach, self.waiting, output, |_| {
+            Ok(KeyspaceChange {
+                undrop: Some(self.name.clone()),
+                ..KeyspaceChange::default()
+            })
+        })
+        .await
     }
 }
 
@@ -250,17 +267,26 @@ async fn commit(
         attempts += 1;
         let running = RunningTopology::query(reach).await?;
         let (_, current) = running.newest()?;
-        let KeyspaceChange { set, purge, note } = plan(current)?;
+        let KeyspaceChange {
+            set,
+            purge,
+            undrop,
+            note,
+        } = plan(current)?;
         let wanted = TargetTopology {
             file: None,
             set,
             leave: &[],
         };
-        let request = ApplyTopologyRequest {
+        let mut request = ApplyTopologyRequest {
             if_epoch: current.described.topology.epoch,
             purge,
             ..wanted.request()
         };
+        // Only the nodes know the settings of a dropped keyspace, so `wanted` cannot include it.
+        request
+            .set
+            .extend(undrop.map(|name| format!("{UNDROP}{name}")));
         let wait = (!waiting.no_wait).then_some(waiting.wait);
         match apply::change(reach, &running, request, &wanted, wait, output).await {
             Err(Failure::Call(error, _))

@@ -103,15 +103,13 @@ pub(crate) struct NewIndex {
     /// Name of the register field that holds the indexed value; required in a map keyspace
     #[arg(long, value_name = "NAME")]
     map_field: Option<String>,
-    /// Reject a write if another row has the same match fields; implies --wait
+    /// Reject a write if another row has the same match fields, or if the index cannot read its value; implies --wait
     #[arg(long, requires = "matched")]
     pub(super) unique: bool,
-    /// Reject a write if its value is not valid JSON, for example because it contains NaN; otherwise such a row is not checked
-    /// for uniqueness. To add this to an existing index, repeat its command with this flag
+    /// Reject a write if its value is not valid JSON, for example because it contains NaN; --unique implies this
     #[arg(long, requires = "unique")]
     require_json: bool,
-    /// Reject a write if a field has another type or is too long, such as a JSON number in a string field; otherwise such a row
-    /// is not checked for uniqueness. To add this to an existing index, repeat its command with this flag
+    /// Reject a write if a field has another type or is too long, such as a JSON number in a string field; --unique implies this
     #[arg(long, requires = "unique")]
     require_types: bool,
     /// Allow order fields from values, and hashes of unique values, to be stored unencrypted; required for them if a node that

@@ -120,10 +120,7 @@ impl OmittedRows {
             }
         }
         if spec.unique && !self.is_rejected_by(index) {
-            let command = match self.cause {
-                Cause::InvalidJson => SavedIndex::of(index).command_requiring_json(),
-                Cause::WrongType => SavedIndex::of(index).command_requiring_types(),
-            };
+            let command = SavedIndex::of(index).command();
             text += &format!("\nTo reject such writes, run:\n  {command}");
         }
         Some(text)
