@@ -9,10 +9,10 @@ use hansa_proto::v1;
 use hansa_proto::v1::batch_write_item::{Change, Expect};
 use hansa_proto::v1::pipe_request::Body;
 
-use crate::batch_reply::BatchWritten;
 use crate::call::{Call, Caller, Effect};
 use crate::client::TTL_MIN;
 use crate::error::Error;
+use crate::error::batch::BatchWritten;
 use crate::etag::Etag;
 use crate::key::{Field, Key};
 use crate::wire;
@@ -145,17 +145,15 @@ pub(crate) fn call(caller: Caller, keyspace: String, items: Vec<BatchItem>) -> C
         items,
         options: None,
     });
-    let call = Call::new(
+    let mut call = Call::new(
         caller,
         "batch_write",
         Effect::Write,
         body,
         wire::batch_write::written,
     );
-    match checked {
-        Ok(()) => call,
-        Err(error) => call.rejected(error),
-    }
+    call.check_reply = BatchWritten::require_all;
+    call.checked(checked)
 }
 
 fn check(items: &[BatchItem]) -> Result<(), Error> {

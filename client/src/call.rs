@@ -13,9 +13,9 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use tokio::time::{Instant, timeout_at};
 
-use crate::batch_reply::BatchWritten;
 use crate::client::{Client, DEADLINE_MAX, TTL_MIN};
 use crate::consistency::{Consistency, Wish};
+use crate::error::batch::BatchWritten;
 use crate::error::{Applied, Error, ErrorKind};
 use crate::etag::Etag;
 use crate::execute::{CallPlan, CallProgress, execute};
@@ -96,7 +96,8 @@ impl Caller {
 /// * [`Conflict`](ErrorKind::Conflict): the condition of a compare-and-set failed.
 /// * [`Unreachable`](ErrorKind::Unreachable), [`Overloaded`](ErrorKind::Overloaded) or
 ///   [`Unavailable`](ErrorKind::Unavailable): a temporary failure. Nothing was applied.
-/// * [`Indeterminate`](ErrorKind::Indeterminate): a write may have been applied.
+/// * [`Indeterminate`](ErrorKind::Indeterminate): a write may have been applied, or only a part of
+///   a [batch](Error::batch) was.
 /// * [`Corrupt`](ErrorKind::Corrupt) or [`Internal`](ErrorKind::Internal): an operator needs to
 ///   investigate.
 ///
@@ -113,6 +114,8 @@ pub struct Call<R> {
     pub(crate) body: RequestBody,
     pub(crate) effect: Effect,
     decode: Decode<R>,
+    /// Turns a reply that reports only partial success into an error.
+    pub(crate) check_reply: fn(R) -> Result<R, Error>,
     level: Option<Consistency>,
     /// Ranked consistency preferences. If there are any, they replace the level.
     wishes: Vec<Wish>,
@@ -174,6 +177,7 @@ impl<R> Call<R> {
             body,
             effect,
             decode,
+            check_reply: Ok,
             level: None,
             wishes: Vec::new(),
             time: None,
@@ -194,6 +198,14 @@ impl<R> Call<R> {
         self
     }
 
+    /// Makes the call fail if the check of one of its arguments has failed.
+    pub(crate) fn checked(self, check: Result<(), Error>) -> Call<R> {
+        match check {
+            Ok(()) => self,
+            Err(error) => self.rejected(error),
+        }
+    }
+
     /// Returns the same call with another way to decode its reply.
     pub(crate) fn decoded_by<T>(self, decode: Decode<T>) -> Call<T> {
         Call {
@@ -203,6 +215,7 @@ impl<R> Call<R> {
             body: self.body,
             effect: self.effect,
             decode,
+            check_reply: Ok,
             level: self.level,
             wishes: self.wishes,
             time: self.time,
@@ -394,6 +407,7 @@ impl<R> Call<R> {
 
     async fn run(mut self) -> Result<R, Error> {
         let outcome = self.check_and_send().await;
+        let outcome = outcome.and_then(self.check_reply);
         outcome.map_err(|error| self.name_in(error))
     }
 
@@ -576,6 +590,13 @@ impl Call<Written> {
 }
 
 impl Call<BatchWritten> {
+    /// Returns the [`results`](BatchWritten::results) instead of an error if items fail. You must
+    /// then check every result. The call still returns an error if it fails as a whole.
+    pub fn allow_failures(mut self) -> Call<BatchWritten> {
+        self.check_reply = Ok;
+        self
+    }
+
     /// Like [`repeat`](Call::repeat), for a whole batch whose outcome is unknown. Get `before` from
     /// the error of the call, and pass the same items in the same order.
     pub fn repeat_batch(mut self, before: &Unfinished) -> Call<BatchWritten> {

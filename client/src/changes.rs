@@ -18,8 +18,8 @@ use self::probe::Prober;
 use crate::call::{Call, Effect};
 use crate::client::{Client, DEADLINE_MAX};
 use crate::error::{Error, ErrorKind};
-use crate::key::Key;
 use crate::reply::{ChangePage, Cursor};
+use crate::scope::{self, KeyScope};
 use crate::wire;
 
 /// How long one call waits for a change. Dropping the stream cancels the call.
@@ -93,7 +93,7 @@ impl Client {
             pauses: false,
             page: None,
             has_ended: false,
-            has_empty_fields: false,
+            flaw: None,
             last_page: None,
             prober: Prober::new(),
         }
@@ -149,8 +149,8 @@ pub struct Changes {
     pauses: bool,
     page: Option<PageFuture>,
     has_ended: bool,
-    /// Whether [`Changes::fields`] was given an empty list.
-    has_empty_fields: bool,
+    /// The error of an invalid argument, which ends the stream before its first request.
+    flaw: Option<Error>,
     /// `None` until the first page after a start or a restart.
     last_page: Option<PageLimits>,
     prober: Prober,
@@ -183,20 +183,21 @@ impl Changes {
         self
     }
 
-    /// Limits the stream to one partition key. If `key` has a sort key, only rows whose sort key
-    /// starts with it are included.
-    pub fn key(mut self, key: impl Into<Key>) -> Changes {
-        let Key { partition, sort } = key.into();
-        if partition.is_empty() {
-            tracing::warn!("a change stream with an empty key follows all partition keys");
-        }
-        (self.request.key, self.request.sort_prefix) = (partition, sort);
+    /// Limits the stream to one partition key. If `key` is a pair, only rows whose sort key starts
+    /// with its second part are included. The stream fails with `INVALID` if a part is empty.
+    pub fn key(mut self, key: impl Into<KeyScope>) -> Changes {
+        let rows: KeyScope = key.into();
+        self.flaw = self.flaw.take().or(rows.check().err());
+        (self.request.key, self.request.sort_prefix) = (rows.key.partition, rows.key.sort);
         self
     }
 
-    /// Limits the stream to partition keys that start with `prefix`.
+    /// Limits the stream to partition keys that start with `prefix`. The stream fails with
+    /// `INVALID` if the prefix is empty.
     pub fn key_prefix(mut self, prefix: impl Into<Bytes>) -> Changes {
         self.request.key_prefix = prefix.into();
+        let checked = scope::check_prefix("key_prefix", &self.request.key_prefix);
+        self.flaw = self.flaw.take().or(checked.err());
         self
     }
 
@@ -244,7 +245,9 @@ impl Changes {
     /// too old to support fields.
     pub fn fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Changes {
         let names: Vec<String> = names.into_iter().map(Into::into).collect();
-        self.has_empty_fields = names.is_empty();
+        if names.is_empty() {
+            self.flaw = Some(wire::fields::empty_list());
+        }
         self.request.options.get_or_insert_default().fields = names;
         self
     }
@@ -324,10 +327,7 @@ impl Changes {
         );
         call.node = self.prober.node();
         let call = call.deadline((wait + self.client.deadline()).min(DEADLINE_MAX));
-        let call = match self.has_empty_fields {
-            true => call.rejected(wire::fields::empty_list()),
-            false => call,
-        };
+        let call = call.checked(self.flaw.clone().map_or(Ok(()), Err));
         let pauses = self.pauses;
         Box::pin(async move {
             if pauses {

@@ -36,8 +36,8 @@ use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::Error;
 use crate::reply::{Delivery, Handle};
-use crate::wire;
 use crate::wire::consumers::Pulled;
+use crate::{scope, wire};
 
 /// The acknowledgment timeout that a node uses if a pull names none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -49,6 +49,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct ConsumerSpec {
     spec: v1::ConsumerSpec,
     from: Start,
+    has_prefix: bool,
 }
 
 impl ConsumerSpec {
@@ -59,8 +60,11 @@ impl ConsumerSpec {
             keyspace: keyspace.into(),
             ..v1::ConsumerSpec::default()
         };
-        let from = Start::Now;
-        ConsumerSpec { spec, from }
+        ConsumerSpec {
+            spec,
+            from: Start::Now,
+            has_prefix: false,
+        }
     }
 
     /// Sets the starting position: now, the existing rows, or a time. A consumer cannot start at a
@@ -70,9 +74,9 @@ impl ConsumerSpec {
         self
     }
 
-    /// Limits the consumer to partition keys that start with `prefix`.
+    /// Limits the consumer to partition keys that start with `prefix`, which must not be empty.
     pub fn key_prefix(mut self, prefix: impl Into<Bytes>) -> ConsumerSpec {
-        self.spec.key_prefix = prefix.into();
+        (self.spec.key_prefix, self.has_prefix) = (prefix.into(), true);
         self
     }
 
@@ -445,6 +449,10 @@ impl Client {
     /// If the future is dropped, the consumer is either created completely or not at all. It is
     /// safe to repeat the call.
     pub async fn create_consumer(&self, name: &str, spec: &ConsumerSpec) -> Result<(), Error> {
+        if spec.has_prefix {
+            scope::check_prefix("key_prefix", &spec.spec.key_prefix)
+                .map_err(|error| error.in_call("create_consumer", &spec.spec.keyspace))?;
+        }
         let action = Action::Create(spec.spec.clone());
         self.change_consumer(name, action, &spec.from).await
     }

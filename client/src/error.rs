@@ -3,11 +3,14 @@
 //! Every error has an explicit [`Applied`] field. A status code alone is not enough: "unavailable"
 //! from a broken connection does not reveal whether the write in flight took effect.
 
+pub(crate) mod batch;
+
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use self::batch::FailedBatch;
 use crate::etag::Etag;
 use crate::reply::{FailedItem, Found};
 use crate::request_ids::{RequestId, Unfinished};
@@ -20,7 +23,8 @@ const NAME_CHARS_MAX: usize = 128;
 pub enum Applied {
     /// The call was not applied and never will be.
     No,
-    /// The write may have been applied, or may still be applied later.
+    /// The write may have been applied, or may still be applied later. A batch or a clear may have
+    /// been applied in part.
     Maybe,
 }
 
@@ -51,6 +55,7 @@ pub enum ErrorKind {
     Unavailable,
     /// The outcome of a write is unknown: it may have been applied, or may still be applied later.
     /// Retry it with [`Call::repeat`](crate::Call::repeat), or read the row before you write again.
+    /// A batch that was applied in part also has this kind; see [`Error::batch`].
     Indeterminate,
     /// A condition failed, and nothing was applied. After a compare-and-set,
     /// [`Error::current`] returns the row on which to base the next attempt. After a transaction,
@@ -121,6 +126,7 @@ struct Details {
     etag: Etag,
     current: Option<CurrentRow>,
     failed_items: Vec<FailedItem>,
+    batch: Option<FailedBatch>,
     session_token: Bytes,
     retry_after: Option<Duration>,
     endpoint: String,
@@ -167,6 +173,7 @@ impl Error {
             etag: Etag::default(),
             current: None,
             failed_items: Vec::new(),
+            batch: None,
             session_token: Bytes::new(),
             retry_after: None,
             endpoint: String::new(),

@@ -8,7 +8,7 @@
 //! * All nodes of a [`Cluster`] share one copy of the data, so reads at every level return the
 //!   latest state.
 //! * The keyspaces are fixed: `profiles` (register), `stock` and `counters` (counter), and `carts`
-//!   (set).
+//!   (set). Their default level is strong.
 //! * A node remembers request IDs at every level, even after a restart.
 //! * Transactions never lock a row. Use [`Fault::Refuse`] to test `CONTENDED`.
 //! * Only `Kv.Pipe` and `Admin` are served.

@@ -14,7 +14,7 @@ use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::consistency::Consistency;
 use crate::error::{Applied, Error, ErrorKind};
-use crate::wire;
+use crate::{scope, wire};
 
 /// The most keys of invalid rows in the result of one node.
 const SAMPLES_MAX: usize = 10;
@@ -67,7 +67,10 @@ impl IndexType {
 /// fields.
 #[derive(Clone, PartialEq, Debug, Default)]
 #[must_use]
-pub struct IndexSpec(v1::IndexSpec);
+pub struct IndexSpec {
+    spec: v1::IndexSpec,
+    has_prefix: bool,
+}
 
 impl IndexSpec {
     /// Creates a definition without fields.
@@ -77,25 +80,26 @@ impl IndexSpec {
 
     /// Adds a `match` field, which queries compare for equality. An index can have four.
     pub fn match_field(mut self, source: impl Into<String>, of: IndexType) -> IndexSpec {
-        self.0.r#match.push(of.field(source));
+        self.spec.r#match.push(of.field(source));
         self
     }
 
     /// Adds an `order` field, by which the results are sorted. An index can have four.
     pub fn order_field(mut self, source: impl Into<String>, of: IndexType) -> IndexSpec {
-        self.0.order.push(of.field(source));
+        self.spec.order.push(of.field(source));
         self
     }
 
-    /// Limits the index to partition keys that start with `prefix`.
+    /// Limits the index to partition keys that start with `prefix`, which must not be empty.
     pub fn key_prefix(mut self, prefix: impl Into<String>) -> IndexSpec {
-        self.0.key_prefix = Bytes::from(prefix.into());
+        self.spec.key_prefix = Bytes::from(prefix.into());
+        self.has_prefix = true;
         self
     }
 
     /// Selects the register field that holds the indexed value. Required in a map keyspace.
     pub fn map_field(mut self, name: impl Into<String>) -> IndexSpec {
-        self.0.map_field = Some(name.into());
+        self.spec.map_field = Some(name.into());
         self
     }
 
@@ -104,35 +108,35 @@ impl IndexSpec {
     /// The index needs `match` fields, and a `strong_only` register keyspace without parts or
     /// `encrypted_by`. Uniqueness is guaranteed once the index is ready.
     pub fn unique(mut self) -> IndexSpec {
-        self.0.unique = true;
+        self.spec.unique = true;
         self
     }
 
-    /// Makes a write fail with `INVALID` if its value is not valid JSON, for example because it
-    /// contains `NaN`. Otherwise such a row is not indexed, and so is not checked for uniqueness.
+    /// States the default of a new unique index: a write fails with `INVALID` if its value is not
+    /// valid JSON, for example because it contains `NaN`.
     ///
     /// The index must be [unique](IndexSpec::unique), and have a field with a JSON pointer. To add
-    /// this option to an existing index, create the index again.
+    /// this check to an existing index that lacks it, create the index again.
     pub fn require_json(mut self) -> IndexSpec {
-        self.0.require_json = true;
+        self.spec.require_json = true;
         self
     }
 
-    /// Makes a write fail with `INVALID` if a field of the index has another type or exceeds its
-    /// size limit, for example a JSON number in a string field. Otherwise such a row is not indexed,
-    /// and so is not checked for uniqueness. A field may still be absent or `null`.
+    /// States the default of a new unique index: a write fails with `INVALID` if a field of the
+    /// index has another type or exceeds its size limit, for example a JSON number in a string
+    /// field. A field may still be absent or `null`.
     ///
-    /// The index must be [unique](IndexSpec::unique). To add this option to an existing index,
-    /// create the index again.
+    /// The index must be [unique](IndexSpec::unique). To add this check to an existing index that
+    /// lacks it, create the index again.
     pub fn require_types(mut self) -> IndexSpec {
-        self.0.require_types = true;
+        self.spec.require_types = true;
         self
     }
 
     /// Confirms that `order` fields from values, and hashes of unique values, may be stored
     /// unencrypted. A cluster with encryption at rest requires this for such an index.
     pub fn order_unencrypted(mut self) -> IndexSpec {
-        self.0.order_unencrypted = true;
+        self.spec.order_unencrypted = true;
         self
     }
 }
@@ -140,7 +144,8 @@ impl IndexSpec {
 /// Converts the definition in an [`IndexInfo`], for example to create the index in another cluster.
 impl From<v1::IndexSpec> for IndexSpec {
     fn from(spec: v1::IndexSpec) -> IndexSpec {
-        IndexSpec(spec)
+        let has_prefix = !spec.key_prefix.is_empty();
+        IndexSpec { spec, has_prefix }
     }
 }
 
@@ -167,11 +172,15 @@ impl Client {
         name: &str,
         spec: &IndexSpec,
     ) -> Result<bool, Error> {
-        let action = Action::Create(spec.0.clone());
+        let name_call = |error: Error| error.in_call("create_index", keyspace);
+        if spec.has_prefix {
+            scope::check_prefix("key_prefix", &spec.spec.key_prefix).map_err(name_call)?;
+        }
+        let action = Action::Create(spec.spec.clone());
         let reply = self
             .change_index("create_index", keyspace, name, action)
             .await?;
-        check_requirements(&spec.0, &reply).map_err(|it| it.in_call("create_index", keyspace))?;
+        check_requirements(&spec.spec, &reply).map_err(name_call)?;
         Ok(reply.changed)
     }
 
@@ -185,22 +194,30 @@ impl Client {
         Ok(reply.await?.changed)
     }
 
-    /// Lists the indexes of a keyspace, with their progress on each node. An empty `keyspace`
-    /// selects all keyspaces.
+    /// Lists the indexes of a keyspace, with their progress on each node.
+    ///
+    /// # Errors
+    ///
+    /// Fails like any other read, and with `INVALID` if `keyspace` is empty.
+    pub async fn list_indexes(&self, keyspace: &str) -> Result<Vec<IndexInfo>, Error> {
+        let advice = "name a keyspace, or call `list_all_indexes`";
+        let checked = scope::require("keyspace", keyspace.as_bytes(), advice);
+        let call = self.index_listing("list_indexes", keyspace);
+        Ok(call.checked(checked).await?.indexes)
+    }
+
+    /// Like [`list_indexes`](Client::list_indexes), for all keyspaces.
     ///
     /// # Errors
     ///
     /// Fails like any other read.
-    pub async fn list_indexes(&self, keyspace: &str) -> Result<Vec<IndexInfo>, Error> {
+    pub async fn list_all_indexes(&self) -> Result<Vec<IndexInfo>, Error> {
+        Ok(self.index_listing("list_all_indexes", "").await?.indexes)
+    }
+
+    fn index_listing(&self, method: &'static str, keyspace: &str) -> Call<v1::IndexesReply> {
         let body = Body::Indexes(request(keyspace, "", None));
-        let call = Call::new(
-            self,
-            "list_indexes",
-            Effect::Read,
-            body,
-            wire::indexes::reply,
-        );
-        Ok(call.await?.indexes)
+        Call::new(self, method, Effect::Read, body, wire::indexes::reply)
     }
 
     /// Compares the entries of an index with the rows on every node, and returns one result per node.
@@ -339,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_creation_fails_if_the_node_has_ignored_a_requirement() {
-        let plain = IndexSpec::new().0;
+        let plain = IndexSpec::new().spec;
         let reply = |spec: &v1::IndexSpec| v1::IndexesReply {
             indexes: vec![IndexInfo {
                 spec: Some(spec.clone()),
@@ -348,7 +365,7 @@ mod tests {
             ..v1::IndexesReply::default()
         };
         assert!(check_requirements(&plain, &reply(&plain)).is_ok());
-        for IndexSpec(strict) in [
+        for IndexSpec { spec: strict, .. } in [
             IndexSpec::new().require_json(),
             IndexSpec::new().require_types(),
         ] {

@@ -91,7 +91,8 @@ impl KeyspaceSpec {
         self
     }
 
-    /// Sets the level of requests that do not specify one: eventual, session or strong.
+    /// Sets the level of requests that do not specify one: eventual, session or strong. Without
+    /// this option, a new keyspace gets the strongest level that its type and quorum allow.
     pub fn default_level(mut self, level: Consistency) -> KeyspaceSpec {
         self.0.default_level = level.name().to_owned();
         self

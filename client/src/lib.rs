@@ -120,7 +120,8 @@
 //! This section is for contributors. A request passes through these files in order:
 //!
 //! 1. `client.rs` and `session.rs`: the handles that applications hold.
-//! 2. `operations.rs`, `atomic.rs`, `batch.rs` and `transact.rs`: build a request.
+//! 2. `operations.rs`, `atomic.rs`, `batch.rs` and `transact.rs`: build a request. `scope.rs`
+//!    rejects the empty arguments that would widen it.
 //! 3. `call.rs`: holds the request's options, and starts it when it is awaited.
 //! 4. `execute.rs`: the loop of attempts. `route.rs` orders the endpoints, `retry.rs` decides
 //!    whether another attempt is safe, and `request_ids.rs` identifies writes for deduplication.
@@ -151,7 +152,6 @@ struct LockGuide;
 pub mod admin;
 mod atomic;
 mod batch;
-mod batch_reply;
 mod cache;
 mod call;
 mod changes;
@@ -183,6 +183,7 @@ mod request_ids;
 mod residency;
 mod retry;
 mod route;
+mod scope;
 mod server_time;
 mod session;
 mod stall;
@@ -199,7 +200,6 @@ mod write_time;
 pub use admin::Admin;
 pub use atomic::Atomic;
 pub use batch::{BATCH_ITEMS_MAX, BatchItem};
-pub use batch_reply::{BatchWritten, ItemWritten};
 pub use bytes::Bytes;
 pub use cache::{Cache, Cached};
 pub use call::Call;
@@ -212,6 +212,7 @@ pub use client::{Builder, Client, DEADLINE_MAX, EndpointInfo, TTL_MIN};
 pub use consistency::{Consistency, UnknownLevel, Wish};
 pub use consumer::{Consumer, ConsumerSpec, Failed, Job, JobError};
 pub use dial::Certs;
+pub use error::batch::{BatchWritten, ItemWritten};
 pub use error::{Applied, Error, ErrorKind};
 pub use etag::{Etag, InvalidEtag};
 pub use fence::Fenced;
@@ -230,6 +231,7 @@ pub use reply::{
     Row, Touched, Value, Written,
 };
 pub use request_ids::{InvalidUnfinished, RequestId, Unfinished};
+pub use scope::KeyScope;
 #[doc(hidden)]
 pub use server_time::ServerTime;
 pub use session::Session;

@@ -8,14 +8,14 @@ use hansa_proto::v1::pipe_request::Body;
 
 use crate::atomic::Atomic;
 use crate::batch::BatchItem;
-use crate::batch_reply::BatchWritten;
-use crate::call::{Call, Effect};
+use crate::call::{Call, Caller, Effect};
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::batch::BatchWritten;
 use crate::etag::Etag;
 use crate::index::query::IndexQuery;
 use crate::key::Key;
 use crate::reply::{Batch, Checked, Contained, Got, Members, Overlap, Page, Touched, Written};
+use crate::scope::{self, KeyScope};
 use crate::session::Session;
 use crate::wire;
 
@@ -131,12 +131,14 @@ macro_rules! operations {
                 keyspace: impl Into<String>,
                 key: impl Into<Bytes>,
             ) -> Call<crate::reply::Cleared> {
+                let key: Bytes = key.into();
+                let checked = scope::require("key", &key, "pass the partition key to clear");
                 let body = Body::Clear(v1::ClearRequest {
                     keyspace: keyspace.into(),
-                    key: key.into(),
+                    key,
                     ..v1::ClearRequest::default()
                 });
-                Call::new(self, "clear", Effect::Write, body, wire::cleared)
+                Call::new(self, "clear", Effect::Write, body, wire::cleared).checked(checked)
             }
 
             /// Compare-and-set: writes or deletes a register if it matches `expect`.
@@ -252,10 +254,12 @@ macro_rules! operations {
             /// Makes 1 to 1000 independent writes to one keyspace in one request. The items must
             /// total less than 4 MiB, and must change different rows unless they are increments.
             ///
-            /// The batch is not atomic, and a successful call can contain failed items, so check
-            /// its [`results`](BatchWritten::results). The client retries the call as it retries a
-            /// single write, but does not retry failed items. If any item has a condition, the
-            /// default level of the batch is strong.
+            /// The call succeeds only if every item does. The batch is not atomic: if an item fails,
+            /// also on its condition, [`Error::batch`](crate::Error::batch) has the result of each
+            /// item. With [`allow_failures`](Call::allow_failures), the call returns those results.
+            ///
+            /// The client retries the call as it retries a single write, but does not retry failed
+            /// items. If any item has a condition, the default level of the batch is strong.
             ///
             /// The call fails with `NOT_SERVED` if the nodes are older than version 0.3.0.
             pub fn batch_write(
@@ -305,18 +309,17 @@ macro_rules! operations {
             /// The result has one row per field, except that a set field has one row per element.
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn fields(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
-                let key = key.into();
-                let lacks_key = key.partition.is_empty();
+                let key: Key = key.into();
+                let checked = scope::check_key(&key.partition);
                 let body = scan(keyspace, key, true);
-                rejected_if(lacks_key, Call::new(self, "fields", Effect::Read, body, wire::page))
+                Call::new(self, "fields", Effect::Read, body, wire::page).checked(checked)
             }
 
             /// Scans all rows of a keyspace, shard by shard.
             ///
             /// A scan runs at any level, but does not accept [`wishes`](Call::wishes). At level
             /// strong, each page reflects all strong writes that were acknowledged before its
-            /// request. A page is not a snapshot at any level. If the keyspace's default level is
-            /// strong, a scan without a level runs at level session.
+            /// request. A page is not a snapshot at any level.
             ///
             /// Await the call for one page, or use [`pages`](Call::pages) to read all pages.
             pub fn scan(&self, keyspace: impl Into<String>) -> Call<Page> {
@@ -327,26 +330,25 @@ macro_rules! operations {
             /// Scans the rows whose partition key starts with `prefix`, shard by shard.
             ///
             /// A user whose grant is limited to a key prefix must use this method instead of
-            /// [`scan`](Client::scan).
+            /// [`scan`](Client::scan). An empty prefix fails as [`Invalid`](crate::ErrorKind::Invalid).
             pub fn scan_prefix(&self, keyspace: impl Into<String>, prefix: impl Into<Bytes>) -> Call<Page> {
+                let key_prefix: Bytes = prefix.into();
+                let checked = scope::check_prefix("key_prefix", &key_prefix);
                 let body = Body::Scan(v1::ScanRequest {
                     keyspace: keyspace.into(),
-                    key_prefix: prefix.into(),
+                    key_prefix,
                     ..v1::ScanRequest::default()
                 });
-                Call::new(self, "scan_prefix", Effect::Read, body, wire::page)
+                Call::new(self, "scan_prefix", Effect::Read, body, wire::page).checked(checked)
             }
 
             /// Lists the rows of one partition key in sort key order.
             ///
-            /// If `key` has a sort key, only rows whose sort key starts with it are returned.
+            /// If `key` is a pair, only rows whose sort key starts with its second part are returned.
             /// [`gte`](Call::gte), [`lt`](Call::lt) and [`descending`](Call::descending) select a range.
-            /// An empty partition key fails as [`Invalid`](crate::ErrorKind::Invalid).
-            pub fn query(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
-                let key = key.into();
-                let lacks_key = key.partition.is_empty();
-                let call = Call::new(self, "query", Effect::Read, scan(keyspace, key, false), wire::page);
-                rejected_if(lacks_key, call)
+            /// An empty partition key or prefix fails as [`Invalid`](crate::ErrorKind::Invalid).
+            pub fn query(&self, keyspace: impl Into<String>, key: impl Into<KeyScope>) -> Call<Page> {
+                query(self.into(), "query", keyspace.into(), key.into())
             }
 
             /// Finds rows by fields of their values. See [`IndexQuery`] for an example.
@@ -356,18 +358,14 @@ macro_rules! operations {
             /// index does not exist, and with the temporary error `INDEX_BUILDING` while no
             /// endpoint can give a complete result.
             pub fn query_index(&self, keyspace: impl Into<String>, query: IndexQuery) -> Call<Page> {
+                let checked = query.check();
                 let body = query.request(keyspace.into());
-                Call::new(self, "query_index", Effect::Read, body, wire::page)
+                Call::new(self, "query_index", Effect::Read, body, wire::page).checked(checked)
             }
 
-            /// Like [`query`](Client::query), but an empty partition key scans the whole keyspace and
-            /// logs a warning.
-            pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<Key>) -> Call<Page> {
-                let key = key.into();
-                if key.partition.is_empty() {
-                    tracing::warn!("scan_key with an empty key reads all partition keys: use `query` to require a key");
-                }
-                Call::new(self, "scan_key", Effect::Read, scan(keyspace, key, false), wire::page)
+            /// Another name for [`query`](Client::query).
+            pub fn scan_key(&self, keyspace: impl Into<String>, key: impl Into<KeyScope>) -> Call<Page> {
+                query(self.into(), "scan_key", keyspace.into(), key.into())
             }
         }
     )*};
@@ -375,13 +373,10 @@ macro_rules! operations {
 
 operations!(Client, Session);
 
-/// Rejects a listing of one partition key if that key is missing. A node would list all partition keys.
-fn rejected_if(lacks_key: bool, call: Call<Page>) -> Call<Page> {
-    let why = "the partition key is empty: pass a key, or use `scan` to read all partition keys";
-    match lacks_key {
-        true => call.rejected(Error::invalid(why).with_field("key")),
-        false => call,
-    }
+fn query(caller: Caller, name: &'static str, keyspace: String, rows: KeyScope) -> Call<Page> {
+    let checked = rows.check();
+    let body = scan(keyspace, rows.key, false);
+    Call::new(caller, name, Effect::Read, body, wire::page).checked(checked)
 }
 
 fn get(keyspace: impl Into<String>, key: impl Into<Key>, element: Option<Bytes>) -> Body {

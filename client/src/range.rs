@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::key::{Field, Key};
 use crate::pages::{Paged, sealed};
 use crate::reply::{Members, Page, Receipt, Row};
+use crate::scope;
 use crate::wire::{self, CallSummary, Decode};
 
 /// The key of one row, without its contents.
@@ -60,8 +61,8 @@ pub struct Count {
 ///
 /// The bounds and the order apply to the sort keys of [`query`](crate::Client::query), the field names of
 /// [`fields`](crate::Client::fields), and the elements of [`members`](crate::Client::members). A scan of a whole keyspace rejects
-/// them. A bound has at most 4096 bytes and compares in byte order. A later lower or upper bound replaces an earlier one. For the
-/// bounds of an index query, see [`IndexQuery`](crate::IndexQuery).
+/// them. A bound has at most 4096 bytes and compares in byte order. A later lower or upper bound replaces an earlier one. An empty
+/// lower bound fails as [`Invalid`](crate::ErrorKind::Invalid). For the bounds of an index query, see [`IndexQuery`](crate::IndexQuery).
 ///
 /// ```no_run
 /// # async fn example(client: hansa_client::Client) -> Result<(), hansa_client::Error> {
@@ -142,13 +143,15 @@ impl<R: Paged> Call<R> {
     }
 
     fn with_range(mut self, change: impl FnOnce(&mut v1::Range)) -> Call<R> {
-        match &mut self.body {
-            RequestBody::Scan(request) => change(request.range.get_or_insert_default()),
-            RequestBody::QueryIndex(request) => change(request.range.get_or_insert_default()),
-            RequestBody::Members(request) => change(request.range.get_or_insert_default()),
-            _ => {}
-        }
-        self
+        let range = match &mut self.body {
+            RequestBody::Scan(request) => &mut request.range,
+            RequestBody::QueryIndex(request) => &mut request.range,
+            RequestBody::Members(request) => &mut request.range,
+            _ => return self,
+        };
+        change(range.get_or_insert_default());
+        let checked = scope::check_range(range.as_ref());
+        self.checked(checked)
     }
 
     fn selecting<T>(self, select: RangeSelect, decode: Decode<T>) -> Call<T> {

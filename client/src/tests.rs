@@ -8,6 +8,7 @@ mod consumers;
 mod credentials;
 mod deadlines;
 mod discovery;
+mod empty_arguments;
 mod expiry;
 mod failover;
 mod fields;

@@ -6,7 +6,7 @@ use super::Admin;
 use crate::error::{Applied, Error};
 
 impl Admin {
-    /// Lists the indexes of all keyspaces, like [`Client::list_indexes`](crate::Client::list_indexes).
+    /// Lists the indexes of all keyspaces, like [`Client::list_all_indexes`](crate::Client::list_all_indexes).
     ///
     /// # Errors
     ///

@@ -116,10 +116,10 @@ pub(super) fn check_request_id(
     Ok(())
 }
 
-/// Resolves the default level, which is eventual for every keyspace of the fake.
+/// Resolves the default level, which is strong for every keyspace of the fake.
 pub(super) fn or_default(level: v1::Level) -> v1::Level {
     match level {
-        v1::Level::Unspecified => v1::Level::Eventual,
+        v1::Level::Unspecified => v1::Level::Strong,
         level => level,
     }
 }
@@ -682,11 +682,11 @@ mod tests {
             Some((refused.reason, refused.applied))
         };
         // As in the request itself, an unspecified level means the default level.
-        assert_eq!(refusal("a-1", Unspecified, Eventual), None);
+        assert_eq!(refusal("a-1", Unspecified, Strong), None);
         assert_eq!(refusal("a-1", Eventual, Eventual), None);
         assert_eq!(refusal("b-1", Strong, Strong), None);
         let invalid = Some(("INVALID", v1::Applied::No));
-        assert_eq!(refusal("a-1", Unspecified, Strong), invalid);
+        assert_eq!(refusal("a-1", Unspecified, Eventual), invalid);
         assert_eq!(refusal("a-1", Eventual, Session), invalid);
         assert_eq!(refusal("c-1", Strong, Strong), invalid);
         assert_eq!(refusal("", Strong, Strong), invalid);

@@ -204,7 +204,11 @@ impl Service {
         }
         // The fake can answer at any level immediately, so it always meets the first preference.
         let granted = options.wishes.first();
-        let level = or_default(granted.map_or(options.level(), v1::Wish::level));
+        let level = match (body, granted.map_or(options.level(), v1::Wish::level)) {
+            // A change stream has its own levels.
+            (Request::Changes(_), v1::Level::Unspecified) => v1::Level::Eventual,
+            (_, level) => or_default(level),
+        };
         let strong = level == v1::Level::Strong;
         let path = match strong {
             true => v1::Path::Proven,

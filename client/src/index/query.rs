@@ -5,8 +5,9 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 use hansa_proto::v1::range::{Lower, Upper};
 
+use crate::error::Error;
 use crate::key::Key;
-use crate::wire;
+use crate::{scope, wire};
 
 /// A value of an indexed field. Strings, bytes and numbers convert to it.
 ///
@@ -57,10 +58,14 @@ fn decimal(number: impl ToString) -> Bytes {
 /// ```
 ///
 /// The bounds and the prefix apply to the first `order` field that has no value from
-/// [`order`](IndexQuery::order). A later lower or upper bound replaces an earlier one.
+/// [`order`](IndexQuery::order). A later lower or upper bound replaces an earlier one. With an
+/// empty prefix or lower bound, the query fails as [`Invalid`](crate::ErrorKind::Invalid).
 #[derive(Clone, PartialEq, Debug)]
 #[must_use]
-pub struct IndexQuery(v1::QueryIndexRequest);
+pub struct IndexQuery {
+    request: v1::QueryIndexRequest,
+    has_prefix: bool,
+}
 
 impl IndexQuery {
     /// Creates a query for all rows of an index.
@@ -68,27 +73,30 @@ impl IndexQuery {
     /// If the index has `match` fields, such a query costs as much as a scan, returns the rows in
     /// the order of a scan, and accepts no conditions on `order` fields.
     pub fn of(index: impl Into<String>) -> IndexQuery {
-        IndexQuery(v1::QueryIndexRequest {
-            index: index.into(),
-            ..v1::QueryIndexRequest::default()
-        })
+        IndexQuery {
+            request: v1::QueryIndexRequest {
+                index: index.into(),
+                ..v1::QueryIndexRequest::default()
+            },
+            has_prefix: false,
+        }
     }
 
     /// Requires the next `match` field to have this value. Call it once for each `match` field.
     pub fn matching(mut self, value: impl Into<IndexValue>) -> IndexQuery {
-        self.0.r#match.push(value.into().0);
+        self.request.r#match.push(value.into().0);
         self
     }
 
     /// Requires the next `order` field to have this value.
     pub fn order(mut self, value: impl Into<IndexValue>) -> IndexQuery {
-        self.0.order.push(value.into().0);
+        self.request.order.push(value.into().0);
         self
     }
 
     /// Requires a prefix. A number field does not accept it.
     pub fn prefix(mut self, prefix: impl AsRef<[u8]>) -> IndexQuery {
-        self.0.prefix = copied(prefix);
+        (self.request.prefix, self.has_prefix) = (copied(prefix), true);
         self
     }
 
@@ -127,22 +135,32 @@ impl IndexQuery {
         order: impl IntoIterator<Item = impl Into<IndexValue>>,
     ) -> IndexQuery {
         let order = order.into_iter().map(|it| it.into().0).collect();
-        self.0.start_after = Some(wire::range::start_after(key.into(), order));
+        self.request.start_after = Some(wire::range::start_after(key.into(), order));
         self
     }
 
     /// Returns only the duplicates of a [unique](crate::IndexSpec::unique) index: of the rows with
     /// equal `match` fields, all except one. The server rejects a limit, keys only and a count.
     pub fn duplicates(mut self) -> IndexQuery {
-        self.0.duplicates = true;
+        self.request.duplicates = true;
         self
     }
 
     fn range(&mut self) -> &mut v1::Range {
-        self.0.range.get_or_insert_default()
+        self.request.range.get_or_insert_default()
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        if self.has_prefix {
+            scope::check_prefix("prefix", &self.request.prefix)?;
+        }
+        scope::check_range(self.request.range.as_ref())
     }
 
     pub(crate) fn request(self, keyspace: String) -> Body {
-        Body::QueryIndex(v1::QueryIndexRequest { keyspace, ..self.0 })
+        Body::QueryIndex(v1::QueryIndexRequest {
+            keyspace,
+            ..self.request
+        })
     }
 }

@@ -19,7 +19,8 @@ async fn batch_write_returns_a_result_for_each_item_and_advances_the_session() {
     client.put("profiles", "ada", "old").await.unwrap();
     let session = client.session();
     let items = ["ada", "bob"].map(|key| BatchItem::put(key, "new").if_absent());
-    let batch = session.batch_write("profiles", items).await.unwrap();
+    let batch = session.batch_write("profiles", items).allow_failures();
+    let batch = batch.await.unwrap();
     assert_eq!(batch.receipt.level, Consistency::Strong);
     let failures: Vec<_> = batch
         .failures()
@@ -36,13 +37,38 @@ async fn batch_write_returns_a_result_for_each_item_and_advances_the_session() {
 }
 
 #[tokio::test]
+async fn batch_write_fails_with_all_results_if_an_item_fails() {
+    let (_cluster, client) = three().await;
+    client.put("profiles", "ada", "old").await.unwrap();
+    let items = ["bob", "ada"].map(|key| BatchItem::put(key, "new").if_absent());
+    // The first call stores `bob`, so the second call stores nothing.
+    for (kind, applied, count, failed) in [
+        (ErrorKind::Indeterminate, Applied::Maybe, "1 of 2", vec![1]),
+        (ErrorKind::Conflict, Applied::No, "2 of 2", vec![0, 1]),
+    ] {
+        let call = client.batch_write("profiles", items.clone());
+        let error = call.await.unwrap_err();
+        assert_eq!(
+            (error.reason(), error.kind(), error.applied(), error.call()),
+            ("CONDITION_FAILED", kind, applied, "batch_write")
+        );
+        assert!(error.message().starts_with(count), "{error}");
+        assert!(error.unfinished().is_none());
+        let failures = error.batch().unwrap().failures();
+        let positions: Vec<usize> = failures.map(|(index, _)| index).collect();
+        assert_eq!(positions, failed);
+    }
+}
+
+#[tokio::test]
 async fn batch_write_does_not_trust_an_item_rejection_after_a_lost_reply() {
     let (cluster, client) = three().await;
     cluster.nodes[1].fault(Fault::BreakAfter);
     let items = increments()
         .into_iter()
         .chain([BatchItem::put("ink", "text")]);
-    let batch = client.batch_write("stock", items).await.unwrap();
+    let failure = client.batch_write("stock", items).await.unwrap_err();
+    let batch = failure.batch().unwrap();
     assert_eq!((batch.receipt.attempts, cluster.executed()), (2, 2));
     let error = batch.results[2].as_ref().unwrap_err();
     assert_eq!(error.applied(), Applied::Maybe);

@@ -68,6 +68,18 @@ async fn keep_ttl_keeps_the_exact_expiry_of_a_value() {
 }
 
 #[tokio::test]
+async fn transact_add_keeps_the_expiry_unless_it_has_a_ttl() {
+    let (_cluster, client) = three().await;
+    client.put("profiles", "a", "1").ttl(MINUTE).await.unwrap();
+    let before = expires_at(&client, "a").await;
+    client.transact().add("profiles", "a", 1).await.unwrap();
+    assert_eq!(expires_at(&client, "a").await, before);
+    let item = Item::new("profiles", "a").add(1).ttl(HOUR);
+    client.transact().item(item).await.unwrap();
+    assert!(expires_at(&client, "a").await > before);
+}
+
+#[tokio::test]
 async fn keep_ttl_is_not_sent_to_a_node_that_would_ignore_it() {
     let cluster = Cluster::start(&["eu-central"]).unwrap();
     cluster.options().is_old_version = true;

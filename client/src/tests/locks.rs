@@ -17,8 +17,9 @@ fn door(client: &crate::Client) -> LockBuilder {
 async fn strong_replies_have_fences_and_failed_conditions_have_values() {
     let (_cluster, client) = three().await;
     let put = client.put("profiles", "k", "secret");
-    assert_eq!(put.clone().fenced().await.unwrap().fence, None);
-    let fence = put.level(Consistency::Strong).fenced().await.unwrap().fence;
+    let weak = put.clone().level(Consistency::Eventual);
+    assert_eq!(weak.fenced().await.unwrap().fence, None);
+    let fence = put.fenced().await.unwrap().fence;
     assert!(fence.is_some());
     let get = client.get("profiles", "k").level(Consistency::Strong);
     let got = get.fenced().await.unwrap();

@@ -252,3 +252,21 @@ async fn abandoned_requests_count_until_they_are_answered_if_the_node_cannot_can
     assert_eq!(unknown, in_flight_max);
     assert_eq!(cluster.seen().len(), in_flight_max);
 }
+
+#[tokio::test]
+async fn calls_without_a_level_leave_the_choice_to_the_keyspace() {
+    let (cluster, client) = three().await;
+    let receipts = [
+        client.put("profiles", "k", "v").await.unwrap().receipt,
+        client.get("profiles", "k").await.unwrap().receipt,
+        client.batch_get("profiles", ["k"]).await.unwrap().receipt,
+        client.scan("profiles").await.unwrap().receipt,
+        client.query("profiles", "k").await.unwrap().receipt,
+        client.members("carts", "k").await.unwrap().receipt,
+        client.clear("profiles", "k").await.unwrap().receipt,
+    ];
+    assert!(receipts.iter().all(|it| it.level == Consistency::Strong));
+    for seen in cluster.seen() {
+        assert_eq!(seen.level, Consistency::KeyspaceDefault);
+    }
+}

@@ -108,6 +108,9 @@ impl Item {
 
     /// Adds `by`, which may be negative, to a value that is a decimal integer. An absent value
     /// counts as 0.
+    ///
+    /// The value keeps its expiry, unless the item has a [`ttl`](Item::ttl). An absent value gets
+    /// the keyspace's time to live.
     #[allow(clippy::should_implement_trait, reason = "the protocol's name")]
     pub fn add(self, by: i64) -> Item {
         self.with_change(Change::Add(by))
@@ -119,7 +122,8 @@ impl Item {
         self
     }
 
-    /// Makes `put` or `add` [keep the expiry](crate::Call::keep_ttl) of the value that it replaces.
+    /// Makes `put` or `add` [keep the expiry](crate::Call::keep_ttl) of the value that it replaces,
+    /// so that [`ttl`](Item::ttl) applies only to an absent value. Without `ttl`, `add` always does so.
     pub fn keep_ttl(mut self) -> Item {
         self.keeps_ttl = true;
         self

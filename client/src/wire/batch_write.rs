@@ -5,8 +5,8 @@ use hansa_proto::v1::pipe_reply::Body as ReplyBody;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use super::{CallSummary, error, receipt};
-use crate::batch_reply::{BatchWritten, ItemWritten};
 use crate::error::Error;
+use crate::error::batch::{BatchWritten, ItemWritten};
 use crate::etag::Etag;
 
 pub(crate) fn written(body: ReplyBody, about: CallSummary) -> Option<BatchWritten> {

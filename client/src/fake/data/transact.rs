@@ -57,9 +57,10 @@ impl FakeStore {
         let Some(change) = &item.change else {
             return v1::BatchRow::default();
         };
-        let etag = self.write_register(&row_key(item), value.clone(), item.ttl_ms, item.keep_ttl);
-        self.fences.insert(etag.clone(), self.version);
         let is_sum = matches!(change, Change::Add(_));
+        let keep_ttl = item.keep_ttl || (is_sum && item.ttl_ms == 0);
+        let etag = self.write_register(&row_key(item), value.clone(), item.ttl_ms, keep_ttl);
+        self.fences.insert(etag.clone(), self.version);
         v1::BatchRow {
             found: value.is_some(),
             content: value.filter(|_| is_sum).map(Content::Value),

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use hansa_client::{
     Atomic, Bytes, Call, Change, ChangePage, Changes, Checked, Client, Consistency, Consumer,
-    ConsumerSpec, Cursor, Delivery, Error, Etag, Expect, Failed, Field, Found, Key, Keys, Lock,
-    Paged, ProjectedPage, ProjectedRow, Session, Value, Wish, Written,
+    ConsumerSpec, Cursor, Delivery, Error, Etag, Expect, Failed, Field, Found, Key, KeyScope, Keys,
+    Lock, Paged, ProjectedPage, ProjectedRow, Session, Value, Wish, Written,
 };
 use serde_json::{Value as Json, json};
 use tokio::sync::Mutex;
@@ -122,7 +122,8 @@ pub(super) async fn perform(
         }
         ("create_consumer", Target::Client(client)) => {
             let spec = ConsumerSpec::new(arguments.text("keyspace"));
-            let spec = spec.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
+            let prefix = arguments.optional_bytes("key_prefix");
+            let spec = set(spec, prefix, ConsumerSpec::key_prefix);
             let spec = set(spec, arguments.number("slices"), ConsumerSpec::slices);
             let spec = set(spec, arguments.number("tries"), ConsumerSpec::tries);
             let spec =
@@ -265,8 +266,9 @@ async fn create(
         "watch" => client.watch(arguments.text("keyspace")),
         _ => client.changes(arguments.text("keyspace")),
     };
-    stream = set(stream, arguments.optional_bytes("key"), Changes::key);
-    stream = stream.key_prefix(arguments.optional_bytes("key_prefix").unwrap_or_default());
+    stream = set(stream, scope(arguments), Changes::key);
+    let prefix = arguments.optional_bytes("key_prefix");
+    stream = set(stream, prefix, Changes::key_prefix);
     stream = set(stream, fields(arguments), |it, names| it.fields(names));
     if let Some(cursor) = arguments.optional_text("cursor") {
         stream = stream.from(Cursor::new(cursor));
@@ -341,19 +343,13 @@ async fn list(operation: &str, target: &Target, arguments: &mut Arguments) -> Re
         }
         "fields" => call!(target, fields(keyspace, key(arguments))),
         "query_index" => call!(target, query_index(keyspace, indexes::query(arguments))),
-        "query" => {
-            let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
-            call!(target, query(keyspace, (arguments.bytes("key"), sort)))
-        }
-        _ => match arguments.optional_bytes("key") {
-            Some(partition) => {
-                let sort = arguments.optional_bytes("sort_prefix").unwrap_or_default();
-                call!(target, scan_key(keyspace, Key { partition, sort }))
-            }
-            None => {
-                let prefix = arguments.optional_bytes("key_prefix").unwrap_or_default();
-                call!(target, scan_prefix(keyspace, prefix))
-            }
+        "query" => call!(target, query(keyspace, scope(arguments).unwrap())),
+        _ => match scope(arguments) {
+            Some(rows) => call!(target, scan_key(keyspace, rows)),
+            None => match arguments.optional_bytes("key_prefix") {
+                Some(prefix) => call!(target, scan_prefix(keyspace, prefix)),
+                None => call!(target, scan(keyspace)),
+            },
         },
     };
     let mut call = range(call, arguments);
@@ -473,6 +469,15 @@ pub(super) fn key(arguments: &mut Arguments) -> Key {
         partition: arguments.bytes("key"),
         sort: arguments.optional_bytes("sort").unwrap_or_default(),
     }
+}
+
+/// Takes `key` and `sort_prefix`, if there is a key.
+fn scope(arguments: &mut Arguments) -> Option<KeyScope> {
+    let key = arguments.optional_bytes("key")?;
+    Some(match arguments.optional_bytes("sort_prefix") {
+        Some(prefix) => KeyScope::from((key, prefix)),
+        None => KeyScope::from(key),
+    })
 }
 
 fn level(arguments: &mut Arguments) -> Option<Consistency> {

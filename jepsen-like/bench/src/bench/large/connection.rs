@@ -102,7 +102,7 @@ pub(super) async fn write_batch(client: &Client, batch: Range<u64>, rows: &Rows)
         let items = left
             .iter()
             .map(|row| BatchItem::put(key(*row), rows.value(*row)));
-        let call = client.batch_write(KEYSPACE, items);
+        let call = client.batch_write(KEYSPACE, items).allow_failures();
         match call.level(Consistency::Eventual).await {
             Ok(written) => {
                 if let Some((_, error)) = written.failures().find(|it| !may_repeat(it.1)) {

@@ -42,7 +42,7 @@ async fn overwrite(stage: &Stage, keyspace: &str, level: Consistency, rounds: us
                     // Waiting for the other regions leaves no backlog for the first samples.
                     batch = batch.ack_regions(REGIONS as u8 - 1);
                 }
-                for result in batch.await?.results {
+                for result in batch.allow_failures().await?.results {
                     result?;
                 }
                 Ok(())

@@ -102,7 +102,7 @@ impl RequestOptions<'_> {
     /// Executes a batch write of one item, and returns that item's outcome.
     pub(super) async fn write_batch(&self, call: Call<BatchWritten>) -> Result<Answer, Error> {
         let call = call.level(self.level).deadline(self.deadline);
-        let mut batch = call.ack_regions(self.ack_regions).await?;
+        let mut batch = call.ack_regions(self.ack_regions).allow_failures().await?;
         let item = batch.results.pop().transpose()?;
         Ok(Answer {
             value: None,
