@@ -11,7 +11,8 @@ pub(crate) enum BackupCommand {
     #[command(after_help = "\
 Each shard is saved as a snapshot of one of its replicas, including tombstones. Different shards are saved at \
 different moments. The backup also has the definitions of the keyspaces' indexes. If the command is interrupted, run it \
-again to continue with the missing shards.
+again to continue with the missing shards. If the rows were saved but the indexes could not be listed, the command exits \
+with code 6.
 
 Examples:
   hansa backup create backups/2026-01-01

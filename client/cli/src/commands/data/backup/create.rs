@@ -66,7 +66,11 @@ pub(super) async fn run(
     let (manifest, kept) = save_all(nodes, &args.directory, begun).await?;
     let lost = lost.load(Ordering::Relaxed);
     let printed = print(output, &args.directory, &manifest, kept, lost);
-    code_after_printing(printed.map_err(Failure::afterwards), Code::Ok)
+    let code = match manifest.plan.indexes_error {
+        Some(_) => Code::Applied,
+        None => Code::Ok,
+    };
+    code_after_printing(printed.map_err(Failure::afterwards), code)
 }
 
 /// An unfinished backup whose directory this process has locked.

@@ -106,7 +106,6 @@ pub(super) async fn restore(
     reach: &ConnectionOptions,
     nodes: &ReachableNodes,
     plan: &Plan,
-    cluster: &ClusterInfo,
     replacements: &BTreeSet<String>,
 ) -> Result<RestoredIndexes, Failure> {
     // A restore into the original keyspace does not undo later changes, and dropping an index is such a change.
@@ -114,17 +113,12 @@ pub(super) async fn restore(
         .await?
         .into_iter()
         .partition(|it| replacements.contains(&it.keyspace));
+    create(reach, &wanted).await?;
     let mut restored = RestoredIndexes {
+        created: wanted,
         skipped,
         ..RestoredIndexes::default()
     };
-    // Earlier versions did not need the permission to create indexes in the backup's own cluster.
-    let is_optional = plan.cluster_id == cluster.id && !wanted.iter().any(SavedIndex::is_unique);
-    match create(reach, &wanted).await {
-        Ok(()) => restored.created = wanted,
-        Err(Failure::Afterwards(problem)) if is_optional => restored.warnings.push(problem),
-        Err(failure) => return Err(failure),
-    }
     let expected: Vec<SavedIndex> = selected(plan).cloned().collect();
     let keyspaces: Vec<String> = plan.keyspaces.iter().map(|it| it.name.clone()).collect();
     match wait_until_ready(nodes, &keyspaces, &expected).await {

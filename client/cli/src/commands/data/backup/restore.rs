@@ -135,8 +135,7 @@ pub(super) async fn run(
     if is_recorded && total.missing == 0 {
         records.finish(&work.nodes).await?;
     }
-    let indexes =
-        indexes::restore(reach, &work.nodes, &plan, &cluster, &records.replacements).await?;
+    let indexes = indexes::restore(reach, &work.nodes, &plan, &records.replacements).await?;
     let printed = print(
         output,
         &work,
