@@ -134,6 +134,7 @@ pub(crate) struct Context {
 /// Fills in the endpoints and credentials that the command line omits. Returns the context in use, if any.
 pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, Failure> {
     let context = select_endpoints(reach)?;
+    let has_user_option = reach.user.is_some();
     reach.token = variable("HANSA_TOKEN").filter(|_| reach.user.is_none());
     if reach.certs.is_none() {
         // `HANSA_CERTS` applies only if no context is in use, even if the context has no certificates.
@@ -150,11 +151,27 @@ pub(crate) fn settle(reach: &mut ConnectionOptions) -> Result<Option<Context>, F
         reach.certs = certs;
         reach.user = reach.user.take().or(user);
     }
+    if reach.certs.is_some() && !has_user_option {
+        check_identity_variables()?;
+    }
     if reach.user.is_none() {
         reach.user = variable("HANSA_USER");
     }
     find_token(reach)?;
     Ok(context)
+}
+
+/// Rejects an empty token or user, unless the other variable has a value. The command would otherwise run with the default
+/// credentials of the certificate directory, which can be those of root.
+fn check_identity_variables() -> Result<(), Failure> {
+    let names = ["HANSA_TOKEN", "HANSA_USER"];
+    let has_value = names.into_iter().any(|name| variable(name).is_some());
+    match names.into_iter().find(|name| env::var_os(name).is_some()) {
+        Some(name) if !has_value => Err(Failure::local(format!(
+            "{name} is empty, so nothing was sent: set it, unset it to use the default credentials, or pass --user"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// If neither a user nor a token is set, reads the token from the file `token` in the certificate directory.

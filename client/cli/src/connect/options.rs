@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::terminal::output::OutputOptions;
-use crate::terminal::parse::{duration, word};
+use crate::terminal::parse::{duration, non_empty_word, word};
 
 /// The default endpoints, which are the ports of `hansa demo`.
 pub(crate) const ENDPOINTS_DEFAULT: &str = "us-east=127.0.0.1:7101,\
@@ -46,7 +46,7 @@ pub(crate) struct ConnectionOptions {
     )]
     pub(crate) endpoints: Vec<String>,
     /// Connect to the cluster that was saved under this name with `hansa context set`
-    #[arg(long, global = true, value_name = "CONTEXT", value_parser = word, env = "HANSA_CONTEXT", help_heading = CONNECTION)]
+    #[arg(long, global = true, value_name = "CONTEXT", value_parser = non_empty_word, env = "HANSA_CONTEXT", help_heading = CONNECTION)]
     pub(crate) cluster: Option<String>,
     /// Directory that contains ca.crt and the user's certificate; see `hansa certs` [default: the directory of the
     /// context in use, or HANSA_CERTS if no context is in use]

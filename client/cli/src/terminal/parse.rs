@@ -12,6 +12,22 @@ pub(crate) fn word(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(text.trim().to_owned())
 }
 
+/// Parses a key, prefix, lower bound or name that limits a command to some rows. An empty value usually comes from an unset shell
+/// variable, and must not count as an omitted argument, which covers everything.
+pub(crate) fn non_empty(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err(
+            "the value is empty: pass a value, or omit the argument if it is optional".to_owned(),
+        ),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// Like [`word`], but rejects an empty name.
+pub(crate) fn non_empty_word(text: &str) -> Result<String, String> {
+    non_empty(text.trim())
+}
+
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     let at = text

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hansa_client::KeyScope;
 
 use super::exit::Failure;
 
@@ -44,6 +45,15 @@ impl Encoding {
                 ))
             }),
         }
+    }
+
+    /// Decodes a partition key, and an optional prefix of its sort keys.
+    pub(crate) fn decode_scope(self, key: &str, prefix: Option<&str>) -> Result<KeyScope, Failure> {
+        let key = self.decode(key)?;
+        Ok(match prefix {
+            Some(prefix) => KeyScope::from((key, self.decode(prefix)?)),
+            None => KeyScope::from(key),
+        })
     }
 
     /// Encodes bytes for plain output.

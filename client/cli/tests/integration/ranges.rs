@@ -45,14 +45,7 @@ fn ranges_are_listed_counted_and_forwarded() {
     );
     assert_eq!(kv("scan remote ada --prefix 2 --lt 25 --count"), "5\n");
     assert_eq!(kv("scan remote --count --limit 100"), "100\n");
-    let without_key = |verb: &str| cluster.hansa(&["kv", verb, "remote", "", "--count"]);
-    let (scan, query) = (without_key("scan"), without_key("query"));
-    assert_eq!(scan.stdout, b"180\n");
-    assert!(String::from_utf8_lossy(&scan.stderr).contains("use `kv query`"));
-    assert_eq!(
-        (query.status.code(), &query.stdout[..]),
-        (Some(2), &b""[..])
-    );
+    assert_eq!(kv("scan remote --count"), "180\n");
     let mut customers = column("scan remote --partition-keys", 0);
     customers.sort();
     assert_eq!(customers, ["ada", "bob", "eve"]);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
-use hansa_client::{Change, ChangePage, Changes, Client, Cursor, Field, Key, Start};
+use hansa_client::{Change, ChangePage, Changes, Client, Cursor, Field, Start};
 use hansa_consistency::limits::CLOCK_JUMP_MS;
 use hansa_node::settings::Span;
 use serde_json::{Map, Value as Json, json};
@@ -19,7 +19,7 @@ use crate::terminal::exit::{CURSOR_FILE, Code, Failure};
 use crate::terminal::output::{
     Output, OutputOptions, WITHHELD, bytes, put_bytes, put_expiry, put_value, show_value,
 };
-use crate::terminal::parse::word;
+use crate::terminal::parse::{non_empty, word};
 use crate::terminal::text::{Encoding, about};
 
 /// The maximum number of bytes to read from a cursor file. Every valid cursor is shorter.
@@ -44,12 +44,13 @@ pub(crate) struct StreamOptions {
     /// Name of the keyspace
     pub(crate) keyspace: String,
     /// Include only the rows of this partition key
+    #[arg(value_parser = non_empty)]
     pub(crate) key: Option<String>,
     /// Include only rows whose sort key starts with this prefix
-    #[arg(long, value_name = "PREFIX", requires = "key")]
+    #[arg(long, value_name = "PREFIX", value_parser = non_empty, requires = "key")]
     pub(crate) sort_prefix: Option<String>,
     /// Include only rows whose partition key starts with this prefix
-    #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
+    #[arg(long, value_name = "PREFIX", value_parser = non_empty, conflicts_with = "key")]
     pub(crate) key_prefix: Option<String>,
     /// Divide the shards into ALL equal slices and read only slice N, counted from 0, such as 2/8
     #[arg(long, value_name = "N/ALL", value_parser = slice)]
@@ -277,15 +278,13 @@ async fn follow(args: &StreamOptions, stream: Changes) -> Result<Code, Failure> 
 
 /// Applies the options to a stream.
 fn narrowed(args: &StreamOptions, mut stream: Changes) -> Result<Changes, Failure> {
-    let decode =
-        |text: &Option<String>| args.encoding().decode(text.as_deref().unwrap_or_default());
-    if args.key.as_deref() == Some("") {
-        return Err(Failure::local(
-            "the key is empty: omit the KEY argument to follow all keys",
-        ));
+    let encoding = args.encoding();
+    if let Some(key) = &args.key {
+        stream = stream.key(encoding.decode_scope(key, args.sort_prefix.as_deref())?);
     }
-    stream = stream.key(Key::from((decode(&args.key)?, decode(&args.sort_prefix)?)));
-    stream = stream.key_prefix(decode(&args.key_prefix)?);
+    if let Some(prefix) = &args.key_prefix {
+        stream = stream.key_prefix(encoding.decode(prefix)?);
+    }
     stream = args.fields.apply_to_stream(stream);
     if let Some((slice, of)) = args.slice {
         stream = stream.slice(slice, of);

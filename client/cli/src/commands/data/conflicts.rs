@@ -17,7 +17,7 @@ use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::{CONFLICT, Code, Failure, code_after_printing};
 use crate::terminal::output::{Output, OutputOptions, Style, note, put_bytes, receipt};
-use crate::terminal::parse::ttl;
+use crate::terminal::parse::{non_empty, ttl};
 use crate::terminal::text::{Encoding, about};
 
 fn conflict(text: &str) -> Result<u64, String> {
@@ -34,7 +34,8 @@ pub(crate) enum ConflictsCommand {
     /// List register values that were overwritten by concurrent writes
     #[command(after_help = "\
 A conflict occurs when a write overwrites a value that it had not seen. The command queries all reachable nodes and \
-lists each conflict once, oldest first. Each node keeps losing values for one week, up to a total of about 64 MiB.
+lists each conflict once, oldest first. Each node keeps losing values for one week, up to a total of about 64 MiB. \
+If a node does not respond, the list may be incomplete, and the command exits with code 1.
 
 Examples:
   hansa conflicts list
@@ -42,12 +43,13 @@ Examples:
   hansa conflicts list profiles --since 2h -o json")]
     List {
         /// Name of the keyspace [default: all keyspaces]
+        #[arg(value_parser = non_empty)]
         keyspace: Option<String>,
         /// List only conflicts detected within this period: a whole number followed by s, m, h or d
         #[arg(long, value_name = "TIME", value_parser = ttl)]
         since: Option<Duration>,
         /// List only the conflicts of this partition key, with any sort key
-        #[arg(long)]
+        #[arg(long, value_parser = non_empty)]
         key: Option<String>,
         /// Read --key and print keys as hexadecimal; does not affect JSON output
         #[arg(long, conflicts_with = "base64")]
@@ -99,13 +101,17 @@ pub(crate) async fn run(
             base64,
         } => {
             let encoding = Encoding::of(hex, base64);
-            let key = key.map(|text| partition_key(encoding, &text)).transpose()?;
+            let key = key.map(|text| encoding.decode(&text)).transpose()?;
             let request = ConflictsRequest {
                 keyspace: keyspace.unwrap_or_default(),
                 ..ConflictsRequest::default()
             };
             let found = CollectedConflicts::by(reach, request, since, key.as_deref()).await?;
-            code_after_printing(found.print(output, encoding), Code::Ok)
+            let code = match found.silent.is_empty() {
+                true => Code::Ok,
+                false => Code::No,
+            };
+            code_after_printing(found.print(output, encoding), code)
         }
         ConflictsCommand::Show { id } => match one(reach, id).await? {
             Some((conflict, now_ms)) => {
@@ -120,16 +126,6 @@ pub(crate) async fn run(
             None => Ok(Code::No),
         },
     }
-}
-
-/// Decodes the value of `--key`.
-fn partition_key(encoding: Encoding, text: &str) -> Result<Vec<u8>, Failure> {
-    if text.is_empty() {
-        return Err(Failure::local(
-            "the key is empty: omit --key to list the conflicts of all keys",
-        ));
-    }
-    encoding.decode(text)
 }
 
 /// The conflicts that all nodes have reported, without duplicates.
@@ -523,15 +519,13 @@ mod tests {
             (Encoding::Hex, "ff", vec![5]),
             (Encoding::Base64, "/w==", vec![5]),
         ] {
-            let key = partition_key(encoding, text).unwrap();
+            let key = encoding.decode(text).unwrap();
             assert_eq!(listed(Some(key.as_slice())).await, ids, "{text}");
         }
     }
 
     #[test]
     fn conflicts_key_option_uses_the_chosen_encoding() {
-        assert!(partition_key(Encoding::Raw, "").is_err());
-        assert!(partition_key(Encoding::Hex, "ada").is_err());
         let cells = row(Encoding::Hex, &conflict(1, b"\xff", b"a"), 0);
         assert_eq!((cells[3].as_str(), cells[4].as_str()), ("ff", "61"));
     }

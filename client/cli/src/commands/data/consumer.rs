@@ -13,6 +13,7 @@ use crate::connect::options::ClusterCommandArgs;
 use crate::connect::{client_in, cluster_time};
 use crate::terminal::exit::{Code, Failure};
 use crate::terminal::output::{Output, put_bytes};
+use crate::terminal::parse::non_empty;
 
 #[derive(Subcommand, Clone, Debug)]
 pub(crate) enum ConsumerCommand {
@@ -54,7 +55,7 @@ pub(crate) struct NewConsumer {
     /// Name of the keyspace whose changes the consumer receives
     pub(crate) keyspace: String,
     /// Include only rows whose partition key starts with this prefix
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = non_empty)]
     pub(crate) key_prefix: Option<String>,
     /// Exclude the keyspace's parts, which are key prefixes that are stored in their own regions
     #[arg(long)]
@@ -121,12 +122,14 @@ pub(crate) async fn run(args: ClusterCommandArgs<ConsumerCommand>) -> Result<Cod
 }
 
 fn spec(new: &NewConsumer, from: Start) -> ConsumerSpec {
-    let spec = ConsumerSpec::new(&new.keyspace)
+    let mut spec = ConsumerSpec::new(&new.keyspace)
         .from(from)
-        .key_prefix(new.key_prefix.clone().unwrap_or_default())
         .slices(new.slices.unwrap_or_default())
         .dead_letters(new.dead_letters.clone().unwrap_or_default())
         .tries(new.tries.unwrap_or_default());
+    if let Some(prefix) = &new.key_prefix {
+        spec = spec.key_prefix(prefix.clone());
+    }
     type SpecModifier = fn(ConsumerSpec) -> ConsumerSpec;
     let switches: [(bool, SpecModifier); 5] = [
         (new.without_parts, ConsumerSpec::without_parts),

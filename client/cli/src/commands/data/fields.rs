@@ -3,19 +3,13 @@
 use clap::Args;
 use hansa_client::{Call, Changes};
 
+use crate::terminal::parse::non_empty_word;
+
 #[derive(Args, Clone, Debug)]
 pub(crate) struct FieldsOption {
     /// Read only these fields of a map, or these top-level members of a JSON object, separated by commas
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = field_name)]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = non_empty_word)]
     fields: Vec<String>,
-}
-
-/// An empty name usually comes from an unset shell variable.
-fn field_name(text: &str) -> Result<String, String> {
-    match text.trim() {
-        "" => Err("a field name is empty: pass names such as town,segment".to_owned()),
-        name => Ok(name.to_owned()),
-    }
 }
 
 impl FieldsOption {

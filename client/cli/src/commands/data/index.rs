@@ -30,7 +30,10 @@ pub(crate) async fn run(options: &KvOptions, command: IndexCommand) -> Result<Co
         IndexCommand::Create(new) => create(options, output, &new).await,
         IndexCommand::List { keyspace } => {
             let client = connect(options).await?;
-            let indexes = client.list_indexes(&keyspace.unwrap_or_default()).await?;
+            let indexes = match &keyspace {
+                Some(keyspace) => client.list_indexes(keyspace).await?,
+                None => client.list_all_indexes().await?,
+            };
             code_after_printing(report::listing(output, &indexes), Code::Ok)
         }
         IndexCommand::Verify(index) => {

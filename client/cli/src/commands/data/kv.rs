@@ -247,7 +247,7 @@ impl KvContext<'_> {
                 range,
             } => list::members(self, key.or_sort(sort_too), &range).await,
             KvCommand::Scan(args) => list::scan(self, args).await,
-            KvCommand::Query(args) => list::scan(self, args.into_scan()?).await,
+            KvCommand::Query(args) => list::scan(self, args.into_scan()).await,
             KvCommand::QueryIndex(args) => index_query::run(self, &args).await,
             KvCommand::Import(args) => import::run(self, &args).await,
             KvCommand::Export { keyspaces, fields } => export::run(self, keyspaces, &fields).await,

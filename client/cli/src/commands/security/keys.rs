@@ -11,6 +11,7 @@ use crate::connect::nodes::ReachableNodes;
 use crate::connect::options::ClusterCommandArgs;
 use crate::terminal::exit::{Code, Failure, code_after_printing};
 use crate::terminal::output::Output;
+use crate::terminal::parse::non_empty;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeysCommand {
@@ -26,6 +27,7 @@ Example:
   hansa keys rotate profiles")]
     Rotate {
         /// Name of the keyspace [default: all keyspaces]
+        #[arg(value_parser = non_empty)]
         keyspace: Option<String>,
         /// Decrypt all records instead, so that the `keys` setting can be removed
         #[arg(long, conflicts_with = "keyspace")]

@@ -1,5 +1,6 @@
 //! Tests the binary's arguments, output and exit codes against a fake cluster.
 
+mod empty_arguments;
 mod imports;
 mod request_ids;
 mod transact;
@@ -479,7 +480,8 @@ fn explain_prints_the_cost_of_a_request() {
     assert_eq!(id.as_str().map(|id| id.split('-').count()), Some(3), "{id}");
     let got = world.run(&["kv", "get", "profiles", "k", "-o", "json"]);
     let receipt = &json(out(&got))["receipt"];
-    assert_eq!(receipt["staleness_ms"], 7);
+    assert_eq!(receipt["level"], "strong");
+    assert_eq!(receipt["staleness_ms"], 0);
     assert_eq!(receipt["served_in"], "eu-central");
 }
 

@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use hansa_client::{IndexSpec, IndexType};
 
 use crate::commands::data::kv::index_query::IndexQueryArgs;
+use crate::terminal::parse::non_empty;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum IndexCommand {
@@ -42,6 +43,7 @@ Example:
   hansa index list orders")]
     List {
         /// Name of the keyspace [default: all keyspaces]
+        #[arg(value_parser = non_empty)]
         keyspace: Option<String>,
     },
     /// Find rows by fields of their values
@@ -98,7 +100,7 @@ pub(crate) struct NewIndex {
     #[arg(long = "order", value_name = "SOURCE:TYPE", value_parser = field)]
     ordered: Vec<FieldArg>,
     /// Index only rows whose partition key starts with this prefix
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = non_empty)]
     key_prefix: Option<String>,
     /// Name of the register field that holds the indexed value; required in a map keyspace
     #[arg(long, value_name = "NAME")]
@@ -147,7 +149,10 @@ impl NewIndex {
     }
 
     pub(super) fn spec(&self) -> IndexSpec {
-        let mut spec = IndexSpec::new().key_prefix(self.key_prefix.clone().unwrap_or_default());
+        let mut spec = IndexSpec::new();
+        if let Some(prefix) = &self.key_prefix {
+            spec = spec.key_prefix(prefix);
+        }
         for it in &self.matched {
             spec = spec.match_field(&it.source, it.of);
         }

@@ -205,8 +205,8 @@ Example:
     /// Delete a whole partition key, set or map, and print the number of deleted rows
     #[command(after_help = "\
 Without --sort and --field, the command deletes the rows of all sort keys. With --sort, it deletes one set or map. \
-With --field, it deletes the elements of one set field of a map. Rows that are added concurrently are kept. With \
---level strong, it deletes every row whose strong write was acknowledged before the command, in any region.
+With --field, it deletes the elements of one set field of a map. Rows that are added concurrently are kept. At \
+level strong, it deletes every row whose strong write was acknowledged before the command, in any region.
 
 The command is not atomic. If it fails, some rows may have been deleted; run it again to delete the remaining rows.
 
@@ -376,9 +376,8 @@ The output escapes backslashes, control characters, format characters and invali
     #[command(after_help = "\
 The bounds and the order apply to the sort keys, and require a partition key.
 
-With --level strong, the rows reflect all strong writes that were acknowledged before the command, in any region. A \
-scan is not a snapshot at any level. If the keyspace's default level is strong, a scan without --level runs at level \
-session. The same applies to `query`, `members`, `fields` and `export`.
+At level strong, the rows reflect all strong writes that were acknowledged before the command, in any region. A \
+scan is not a snapshot at any level. The same applies to `query`, `members`, `fields` and `export`.
 
 Examples:
   hansa kv scan profiles --limit 20
@@ -437,7 +436,7 @@ Each item names a different row, and has at most one condition and one change. I
   at_least  condition: the value is a decimal integer of at least this number
   put       change: write this value
   delete    change: delete the value (true)
-  add       change: add this number to a decimal integer
+  add       change: add this number to a decimal integer, which keeps its expiration time unless ttl_ms is given
   ttl_ms    time to live of the written value, in milliseconds
   keep_ttl  keep the expiration time of the current value, if there is one (true)
   read      print the row as it was before the transaction (true)

@@ -8,6 +8,7 @@ use super::range::{RangeArgs, StartAfterArgs};
 use super::{KvContext, call, list};
 use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::{Code, Failure};
+use crate::terminal::parse::non_empty;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct IndexQueryArgs {
@@ -22,7 +23,7 @@ pub(crate) struct IndexQueryArgs {
     #[arg(long, value_name = "VALUE")]
     order: Vec<String>,
     /// Require this prefix in an order field that is not a number
-    #[arg(long)]
+    #[arg(long, value_parser = non_empty)]
     prefix: Option<String>,
     #[command(flatten)]
     range: RangeArgs,
@@ -43,8 +44,10 @@ pub(crate) struct IndexQueryArgs {
 
 pub(super) async fn run(work: &KvContext<'_>, args: &IndexQueryArgs) -> Result<Code, Failure> {
     let encoding = work.encoding;
-    let prefix = encoding.decode(args.prefix.as_deref().unwrap_or_default())?;
-    let mut query = IndexQuery::of(&args.name).prefix(prefix);
+    let mut query = IndexQuery::of(&args.name);
+    if let Some(prefix) = &args.prefix {
+        query = query.prefix(encoding.decode(prefix)?);
+    }
     for value in &args.matched {
         query = query.matching(encoding.decode(value)?);
     }

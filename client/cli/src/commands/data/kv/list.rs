@@ -53,15 +53,13 @@ pub(super) async fn members(
 /// Lists the rows of a keyspace, or the rows of one partition key whose sort keys have a prefix.
 pub(super) async fn scan(work: &KvContext<'_>, args: ScanArgs) -> Result<Code, Failure> {
     let (encoding, limit) = (work.encoding, args.range.limit);
-    let decode = |text: Option<String>| encoding.decode(&text.unwrap_or_default());
-    if args.key.as_deref() == Some("") {
-        work.output.remark("warning: the key is empty, so the scan lists all rows; use `kv query` to require a key");
-    }
-    let key = Key::from((decode(args.key)?, decode(args.prefix)?));
-    let call = match args.key_prefix {
-        Some(prefix) => call!(work, scan_prefix(args.keyspace, encoding.decode(&prefix)?)),
-        None if key.partition.is_empty() && key.sort.is_empty() => call!(work, scan(args.keyspace)),
-        None => call!(work, scan_key(args.keyspace, key)),
+    let call = match (&args.key, &args.key_prefix) {
+        (Some(key), _) => {
+            let rows = encoding.decode_scope(key, args.prefix.as_deref())?;
+            call!(work, query(&args.keyspace, rows))
+        }
+        (None, Some(prefix)) => call!(work, scan_prefix(&args.keyspace, encoding.decode(prefix)?)),
+        (None, None) => call!(work, scan(&args.keyspace)),
     };
     let mut call = args.range.apply(encoding, args.fields.apply(call))?;
     if let Some(key) = args.start.key(encoding)? {

@@ -5,6 +5,7 @@ use hansa_client::{Call, Key, Paged};
 
 use crate::commands::data::fields::FieldsOption;
 use crate::terminal::exit::Failure;
+use crate::terminal::parse::non_empty;
 use crate::terminal::text::Encoding;
 
 /// The maximum page size.
@@ -13,10 +14,10 @@ const PAGE_SIZE: usize = 1000;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RangeArgs {
     /// Inclusive lower bound
-    #[arg(long, value_name = "BOUND", conflicts_with = "gt")]
+    #[arg(long, value_name = "BOUND", value_parser = non_empty, conflicts_with = "gt")]
     gte: Option<String>,
     /// Exclusive lower bound
-    #[arg(long, value_name = "BOUND")]
+    #[arg(long, value_name = "BOUND", value_parser = non_empty)]
     gt: Option<String>,
     /// Inclusive upper bound
     #[arg(long, value_name = "BOUND", conflicts_with = "lt")]
@@ -75,7 +76,7 @@ pub(super) fn page_size(limit: Option<usize>) -> u32 {
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct StartAfterArgs {
     /// Start after the row with this partition key, in the order of the listing; the row need not exist
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_parser = non_empty)]
     start_after: Option<String>,
     /// Sort key of the --start-after row
     #[arg(long, value_name = "SORT", requires = "start_after")]
@@ -115,12 +116,13 @@ pub(crate) struct ScanArgs {
     /// Name of the keyspace
     pub(super) keyspace: String,
     /// List only the rows of this partition key, ordered by sort key
+    #[arg(value_parser = non_empty)]
     pub(super) key: Option<String>,
     /// List only rows whose sort key starts with this prefix
-    #[arg(long, requires = "key")]
+    #[arg(long, value_parser = non_empty, requires = "key")]
     pub(super) prefix: Option<String>,
     /// List only rows whose partition key starts with this prefix
-    #[arg(long, conflicts_with = "key", value_name = "PREFIX")]
+    #[arg(long, conflicts_with = "key", value_name = "PREFIX", value_parser = non_empty)]
     pub(super) key_prefix: Option<String>,
     /// List only rows that have several concurrent values (siblings)
     #[arg(long, conflicts_with_all = ["count", "keys_only", "partition_keys"])]
@@ -148,9 +150,10 @@ pub(crate) struct QueryArgs {
     /// Name of the keyspace
     pub(super) keyspace: String,
     /// Partition key
+    #[arg(value_parser = non_empty)]
     key: String,
     /// List only rows whose sort key starts with this prefix
-    #[arg(long)]
+    #[arg(long, value_parser = non_empty)]
     prefix: Option<String>,
     #[command(flatten)]
     range: RangeArgs,
@@ -163,13 +166,8 @@ pub(crate) struct QueryArgs {
 
 impl QueryArgs {
     /// Returns the scan of this partition key.
-    pub(super) fn into_scan(self) -> Result<ScanArgs, Failure> {
-        if self.key.is_empty() {
-            let advice =
-                "the key is empty: pass a partition key, or use `kv scan` to list all rows";
-            return Err(Failure::local(advice));
-        }
-        Ok(ScanArgs {
+    pub(super) fn into_scan(self) -> ScanArgs {
+        ScanArgs {
             keyspace: self.keyspace,
             key: Some(self.key),
             prefix: self.prefix,
@@ -181,6 +179,6 @@ impl QueryArgs {
             keys_only: self.keys_only,
             partition_keys: false,
             fields: self.fields,
-        })
+        }
     }
 }
