@@ -19,8 +19,10 @@
 //! only to the local machine, unless the setting `console` says otherwise. `http/guard.rs` blocks requests that other
 //! websites make through the user's browser. `http/probes.rs` reserves connections for `/metrics` and `/healthz`.
 //! `http/body.rs` admits a request before its body is parsed, and `http/outgoing.rs` charges the response to the memory budget.
+//! `http/missing.rs` rejects a key or a condition that is `null` or empty, and `http/batch.rs` turns a failed item into an error.
 //! `http/endpoint.rs` serves the separate port of the DynamoDB API.
 
+mod batch;
 mod body;
 mod console;
 pub(crate) mod endpoint;
@@ -28,6 +30,7 @@ mod events;
 mod gateway;
 mod guard;
 pub(crate) mod hints;
+mod missing;
 mod openapi;
 pub(crate) mod outgoing;
 pub(crate) mod probes;

@@ -4,10 +4,11 @@
 //! the HTTP status that corresponds to its code.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::{Path, Request, State};
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WARNING, WWW_AUTHENTICATE};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
@@ -15,9 +16,9 @@ use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 
-use super::openapi;
+use super::{batch, missing, openapi};
 use crate::access::Credentials;
-use crate::failure::Failure;
+use crate::failure::{Failure, http_status_of};
 use crate::json::{DescriptorError, Messages, Strictness};
 use crate::limits::QUOTED_CHARS_MAX;
 use crate::parsing;
@@ -61,7 +62,6 @@ pub(super) async fn call(
     let strictness = strictness(&call);
     let parsed = parsing::run(body.len(), move || parse(&body, strictness)).await;
     let request = parsed.unwrap_or_else(|why| Err(Failure::internal(why)));
-    let is_widened = call == "scan" && request.as_ref().is_ok_and(has_missing_key);
     let served = match (ServiceName::named(&service_name), request) {
         (_, Err(failure)) => Err(failure),
         (Some(ServiceName::Kv), Ok(_)) if call == "request_id" => {
@@ -74,17 +74,15 @@ pub(super) async fn call(
         (Some(ServiceName::Kv), Ok(request)) => {
             let traced = headers.get(TRACEPARENT).and_then(|it| it.to_str().ok());
             let context = RequestContext::alone(&shown, traced);
-            gateway.kv(&call, request, context).await
+            match gateway.serve_kv(&call, request, context).await {
+                Ok((reply, Some(error))) => return gateway.failed_batch(reply, &error),
+                served => served.map(|(reply, _)| reply),
+            }
         }
         (Some(ServiceName::Admin), Ok(request)) => gateway.admin(&call, request, &shown).await,
         (None, Ok(_)) => Err(unknown(&service_name)),
     };
-    let mut response = gateway.answer(served);
-    if is_widened {
-        let warning = HeaderValue::from_static(MISSING_KEY_WARNING);
-        response.headers_mut().insert(WARNING, warning);
-    }
-    response
+    gateway.answer(served)
 }
 
 /// `POST /ui/tables/OPERATION`: an operation of the DynamoDB API for the console, whose user has a token instead of an access key.
@@ -109,14 +107,6 @@ pub(super) async fn table_operation(
     }
 }
 
-const MISSING_KEY_WARNING: &str = "299 - \"the key is empty, so the scan reads all partition keys; use /v1/kv/query to require a key\"";
-
-/// Whether a request has the field `key`, but no key in it.
-fn has_missing_key(request: &Value) -> bool {
-    let is_empty = |key: &Value| key.is_null() || key == "" || key["base64"] == "";
-    request.get("key").is_some_and(is_empty)
-}
-
 /// Middleware for `/metrics` and `/healthz`. `/metrics` requires authorization once there are access rules, and `/healthz` never does.
 pub(crate) async fn metrics_gate(
     State(service): State<Arc<Service>>,
@@ -126,7 +116,7 @@ pub(crate) async fn metrics_gate(
     if request.uri().path() != "/healthz" && service.has_rules() {
         let shown = Credentials::of(request.extensions(), request.headers());
         if let Err(failure) = service.admit(&shown, "metrics").await {
-            let (status, headers) = head_of(&failure);
+            let (status, headers) = head_of(failure.http_status(), failure.retry_after);
             return (
                 status,
                 headers,
@@ -139,23 +129,19 @@ pub(crate) async fn metrics_gate(
 }
 
 /// The HTTP status of an error, and the standard headers that HTTP clients act on.
-fn head_of(failure: &Failure) -> (StatusCode, HeaderMap) {
-    let status =
-        StatusCode::from_u16(failure.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+fn head_of(status: u16, retry_after: Option<Duration>) -> (StatusCode, HeaderMap) {
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut headers = HeaderMap::new();
     if status == StatusCode::UNAUTHORIZED {
         headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
-    if let Some(wait) = failure
-        .retry_after
-        .filter(|_| status == StatusCode::TOO_MANY_REQUESTS)
-    {
+    if let Some(wait) = retry_after.filter(|_| status == StatusCode::TOO_MANY_REQUESTS) {
         headers.insert(RETRY_AFTER, (wait.as_secs_f64().ceil() as u64).into());
     }
     (status, headers)
 }
 
-/// The released calls must keep accepting repeated members and `null`. In the other calls, either could silently drop a condition.
+/// In these calls, a repeated member or a `null` in a `oneof` could silently drop an item's condition or change.
 fn strictness(call: &str) -> Strictness {
     match call {
         "batch_write" | "transact" | "query_index" | "indexes" | "touch" => Strictness::Strict,
@@ -210,8 +196,19 @@ impl Gateway {
         request: Value,
         context: RequestContext<'_>,
     ) -> Result<Value, Failure> {
+        Ok(self.serve_kv(call, request, context).await?.0)
+    }
+
+    /// Returns the reply, and the error of a batch write in which an item failed.
+    async fn serve_kv(
+        &self,
+        call: &str,
+        request: Value,
+        context: RequestContext<'_>,
+    ) -> Result<(Value, Option<v1::Error>), Failure> {
         let is_query = call == "query";
         let call = command_named(call).ok_or_else(|| unknown(call))?.name();
+        missing::check(call, &request)?;
         // Check for a missing value while the request is still JSON, because protobuf cannot distinguish it from an empty value.
         let lacks_value = call == "put" && request["value"].is_null();
         // Parse the request as a `PipeRequest`, the message of the streaming call `Kv.Pipe`. That message has one variant for each
@@ -238,8 +235,25 @@ impl Gateway {
             id: 0,
             body: Some(self.service.serve(body, context).await?),
         };
+        let error = match &reply.body {
+            Some(v1::pipe_reply::Body::BatchWrite(written)) => batch::error_of(written),
+            _ => None,
+        };
         let mut reply = self.write("PipeReply", &reply)?;
-        Ok(reply[call].take())
+        Ok((reply[call].take(), error))
+    }
+
+    /// The response to a batch write in which an item failed. It is an `Error` that also has the members of the reply.
+    fn failed_batch(&self, mut reply: Value, error: &v1::Error) -> Response {
+        if let (Some(members), Ok(Value::Object(more))) =
+            (reply.as_object_mut(), self.write("Error", error))
+        {
+            members.extend(more);
+        }
+        let retry_after = Duration::from_millis(error.retry_after_ms.into());
+        let retry_after = Some(retry_after).filter(|it| !it.is_zero());
+        let (status, headers) = head_of(http_status_of(error.code.into()), retry_after);
+        (headers, page(status, &reply)).into_response()
     }
 
     async fn admin(
@@ -249,6 +263,7 @@ impl Gateway {
         shown: &Credentials,
     ) -> Result<Value, Failure> {
         let principal = self.service.admit(shown, call).await?;
+        missing::check(call, &request)?;
         let wrong = |why: String| Failure::invalid("", why);
         match call {
             "status" => self.write("StatusReply", &self.service.status_reply(&shown.who)),
@@ -327,7 +342,7 @@ impl Gateway {
             Ok(reply) => return page(StatusCode::OK, &reply),
             Err(failure) => failure,
         };
-        let (status, headers) = head_of(&failure);
+        let (status, headers) = head_of(failure.http_status(), failure.retry_after);
         (headers, page(status, &self.refusal(failure))).into_response()
     }
 }

@@ -68,6 +68,7 @@ pub(super) fn document(messages: &Messages) -> Value {
     if let Some(error) = messages.message("Error") {
         describe(&error, &mut schemas);
     }
+    describe_failed_batch(&mut paths, &mut schemas);
     let bytes = json!({
         "description": "Bytes: a string for UTF-8 text, or an object with a `base64` field for binary data.",
         "oneOf": [
@@ -89,6 +90,25 @@ pub(super) fn document(messages: &Messages) -> Value {
         "security": [{}, {"token": []}],
         "components": {"schemas": schemas, "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}}},
     })
+}
+
+/// Gives the error of `batch_write` its own schema, because it also has the members of the reply if an item failed.
+fn describe_failed_batch(
+    paths: &mut serde_json::Map<String, Value>,
+    schemas: &mut BTreeMap<String, Value>,
+) {
+    let mut schema = schemas.get("Error").cloned().unwrap_or_default();
+    schema["description"] = "An error. If an item failed, it also has all results.".into();
+    if let Some(reply) = schemas.get("BatchWriteReply") {
+        for name in ["header", "results"] {
+            schema["properties"][name] = reply["properties"][name].clone();
+        }
+    }
+    schemas.insert("BatchWriteError".to_owned(), schema);
+    if let Some(path) = paths.get_mut("/v1/kv/batch_write") {
+        path["post"]["responses"]["default"]["content"]["application/json"]["schema"] =
+            link("BatchWriteError");
+    }
 }
 
 /// The name of a method in its HTTP path. The methods of `Sites` share `/v1/admin` with other services, so their names mention sites.
@@ -192,7 +212,7 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> String {
 }
 
 /// Converts `CompareAndSet` to `compare_and_set`.
-fn snake(name: &str) -> String {
+pub(super) fn snake(name: &str) -> String {
     let mut snake = String::new();
     for letter in name.chars() {
         if letter.is_uppercase() && !snake.is_empty() {

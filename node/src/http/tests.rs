@@ -383,28 +383,78 @@ async fn gateway_returns_an_error_for_an_oversized_body() {
 }
 
 #[tokio::test]
-async fn a_missing_key_fails_a_query_and_adds_a_warning_to_a_scan() {
+async fn gateway_rejects_a_missing_key_and_covers_all_keys_only_without_one() {
     let node = run(TOPOLOGY).await;
     let address = serve(&node).await;
     let put = r#"{"keyspace":"profiles","key":"ada","value":"Lyon"}"#;
     assert_eq!(ask(address, "POST", "/v1/kv/put", put).await.0, 200);
-    for (call, key, status, warns) in [
-        ("query", r#","key":"ada""#, 200, false),
-        ("query", "", 400, false),
-        ("query", r#","key":null"#, 400, false),
-        ("query", r#","key":"""#, 400, false),
-        ("scan", "", 200, false),
-        ("scan", r#","key":null"#, 200, true),
-        ("scan", r#","key":"""#, 200, true),
-        ("scan", r#","key":{"base64":""}"#, 200, true),
+    for (call, members, status) in [
+        ("kv/query", "", 400),
+        ("kv/query", r#","key":null"#, 400),
+        ("kv/query", r#","key":"""#, 400),
+        ("kv/scan", r#","key":null"#, 400),
+        ("kv/scan", r#","key":"""#, 400),
+        ("kv/scan", r#","key":{"base64":""}"#, 400),
+        ("kv/scan", r#","key_prefix":"""#, 400),
+        ("kv/changes", r#","key":null,"rows":true"#, 400),
+        ("kv/clear", r#","key":"ada","sort":null"#, 400),
+        (
+            "kv/compare_and_set",
+            r#","key":"ada","expect_value":"Lyon","value":null"#,
+            400,
+        ),
+        ("kv/query", r#","key":"ada""#, 200),
+        ("kv/scan", r#","page_token":null"#, 200),
     ] {
-        let body = format!(r#"{{"keyspace":"profiles"{key}}}"#);
-        let (got, head, reply) = ask(address, "POST", &format!("/v1/kv/{call}"), &body).await;
-        let outcome = (got, head.contains("\nwarning: 299"), reply.contains("Lyon"));
-        assert_eq!(
-            outcome,
-            (status, warns, status == 200),
+        let body = format!(r#"{{"keyspace":"profiles"{members}}}"#);
+        let (got, _, reply) = ask(address, "POST", &format!("/v1/{call}"), &body).await;
+        let expected = if status == 200 { "Lyon" } else { "INVALID" };
+        assert!(
+            got == status && reply.contains(expected),
             "{call} {body}: {reply}"
+        );
+    }
+    let (status, _, reply) =
+        ask(address, "POST", "/v1/admin/conflicts", r#"{"keyspace":""}"#).await;
+    assert_eq!(status, 400, "{reply}");
+    for query in ["key=", "key_prefix=", "key=ada&sort_prefix=", "fields="] {
+        let request = format!("GET /v1/changes/profiles?from=rows&{query}");
+        let response = exchange(address, &request, &[LOCALHOST]).await;
+        assert_contains(&response, &[" 400 ", "INVALID"]);
+    }
+}
+
+#[tokio::test]
+async fn batch_write_has_the_status_of_its_first_failed_item_and_all_results() {
+    let node = run(TOPOLOGY).await;
+    node.service.driver.format(crate::format::CURRENT);
+    let address = serve(&node).await;
+    let put = json!({"key": "a", "put": "1"});
+    let unmet = json!({"key": "b", "put": "1", "expect_value": "0"});
+    let invalid = json!({"key": "c"});
+    let failed = |reason: &str| json!({"error": {"reason": reason}});
+    for (items, status, counted, expected) in [
+        (json!([put]), 200, "", json!({"results": [{}]})),
+        (
+            json!([put, unmet, invalid]),
+            409,
+            "2 of 3 items failed",
+            json!({"reason": "CONDITION_FAILED", "applied": "maybe", "header": {},
+                   "results": [{}, failed("CONDITION_FAILED"), failed("INVALID")]}),
+        ),
+        (
+            json!([invalid, unmet]),
+            400,
+            "2 of 2 items failed",
+            json!({"reason": "INVALID", "applied": "no", "results": [{}, {}]}),
+        ),
+    ] {
+        let body = json!({"keyspace": "profiles", "items": items}).to_string();
+        let (got, _, text) = ask(address, "POST", "/v1/kv/batch_write", &body).await;
+        let reply: Value = serde_json::from_str(&text).unwrap();
+        assert!(
+            got == status && text.contains(counted) && has(&reply, &expected),
+            "{got} for {body}: {reply}"
         );
     }
 }

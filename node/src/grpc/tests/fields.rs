@@ -307,10 +307,15 @@ fn path_of(method: &MethodDescriptor) -> String {
     format!("/{}/{}", method.parent_service().full_name(), method.name())
 }
 
+/// The key for which [`row_in`] omits the member `key`.
+const ALL_KEYS: &str = "*";
+
 fn row_in(keyspace: &str, mut request: Value) -> Value {
     request["keyspace"] = keyspace.into();
     if request["key"].is_null() {
         request["key"] = "ada".into();
+    } else if request["key"] == ALL_KEYS {
+        request.as_object_mut().unwrap().remove("key");
     }
     request
 }
@@ -509,13 +514,13 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (map(json!({"field": email, "ttl_ms": 60_000})), DENIED),
         ],
         ("Kv", "Scan") => vec![
-            (register(json!({"key": ""})), "Lyon"),
+            (register(json!({"key": ALL_KEYS})), "Lyon"),
             (register(json!({"key": "text"})), withheld),
-            (map(json!({"key": ""})), "Lyon"),
+            (map(json!({"key": ALL_KEYS})), "Lyon"),
             (map(json!({"range": {"select": "keys"}})), "town"),
             (map(json!({"range": {"select": "count"}})), r#""count":"3""#),
             (
-                map(json!({"key": "", "range": {"select": "partition_keys"}})),
+                map(json!({"key": ALL_KEYS, "range": {"select": "partition_keys"}})),
                 "ada",
             ),
         ],
@@ -524,7 +529,13 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (map(json!({"field": hidden_set})), DENIED),
         ],
         ("Kv", "QueryIndex") => {
-            let query = |keyspace: &str, index: &str, values: &[&str]| json!({"keyspace": keyspace, "index": index, "match": values, "page_size": 1});
+            let query = |keyspace: &str, index: &str, values: &[&str]| {
+                let mut request = json!({"keyspace": keyspace, "index": index, "page_size": 1});
+                if !values.is_empty() {
+                    request["match"] = json!(values);
+                }
+                request
+            };
             vec![
                 (query("profiles", "town", &["Lyon"]), "Lyon"),
                 (query("profiles", "town", &[]), "Lyon"),
@@ -689,7 +700,7 @@ async fn page_tokens_and_cursors_skip_hidden_fields() {
         }
     }
     client.restrict(GRANTS);
-    for (key, descending) in [("", false), ("ada", false), ("ada", true)] {
+    for (key, descending) in [(ALL_KEYS, false), ("ada", false), ("ada", true)] {
         let mut request =
             map(json!({"key": key, "page_size": 1, "range": {"descending": descending}}));
         let mut found = Vec::new();
@@ -811,7 +822,10 @@ async fn grant_with_fields_allows_nothing_in_a_keyspace_of_another_type() {
 
 /// Creates a consumer of `profiles` that starts with the existing rows.
 fn create_request(name: &str, key_prefix: &str) -> Value {
-    let spec = json!({"keyspace": "profiles", "key_prefix": key_prefix, "slices": 1, "tries": 1, "dead_letters": "dead"});
+    let mut spec = json!({"keyspace": "profiles", "slices": 1, "tries": 1, "dead_letters": "dead"});
+    if !key_prefix.is_empty() {
+        spec["key_prefix"] = key_prefix.into();
+    }
     json!({"name": name, "create": spec, "rows": true})
 }
 
