@@ -10,7 +10,7 @@ use std::str::FromStr;
 use hansa_consistency::key::{KeyspaceId, RegionId};
 use hansa_consistency::topology::ValueType;
 use serde::de::value::{Error, StrDeserializer};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::residency::permits;
@@ -150,18 +150,23 @@ pub struct Grant {
     /// The permissions.
     pub may: Vec<Verb>,
     /// Only in this keyspace and its parts.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
     /// Only for partition keys with this prefix. In a `download` or `upload` grant, `{user}` expands to the user's name.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
     /// Only at these levels.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub levels: Option<Vec<GrantLevel>>,
     /// Only for callers in these regions.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<Vec<String>>,
     /// Only in keyspaces that are stored in no regions other than these.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
     /// The smallest count that `Kv.Overlap`, which counts the elements that two sets share, reveals to the user. Overrides
@@ -169,8 +174,18 @@ pub struct Grant {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
     /// Only these fields of a map, or these top-level members of a register that holds a JSON object.
+    #[serde(default, deserialize_with = "not_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fields: Option<Vec<String>>,
+}
+
+/// Reads a limit of a grant. JSON's `null` is an error, because it would remove the limit.
+fn not_null<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de>,
+{
+    T::deserialize(deserializer).map(Some)
 }
 
 /// One permission that a call requires.

@@ -143,13 +143,24 @@ impl Rules {
             let known = self.users.get(name).cloned().unwrap_or_default();
             (user.tokens, user.keys) = (known.tokens, known.keys);
         }
-        problems.extend(next.problems_added_to(self, names));
+        // A stored empty prefix does not excuse one in the file.
+        problems.extend(next.problems_added_to(&self.without_empty_prefixes(), names));
         let located = |it: Problem| Problem {
             place: lines.place(&it.field),
             ..it
         };
         SettingsError::none_of(problems.into_iter().map(located).collect())?;
         Ok(next)
+    }
+
+    /// Returns rules with the same meaning that a file can state. Stored rules can have an empty prefix, which covers all keys.
+    #[must_use]
+    pub fn without_empty_prefixes(&self) -> Rules {
+        let mut rules = self.clone();
+        for grant in rules.roles.values_mut().flatten() {
+            grant.prefix.take_if(|it| it.is_empty());
+        }
+        rules
     }
 
     /// Parses the output of [`Rules::to_json`].
@@ -396,6 +407,13 @@ impl RuleProblems<'_> {
                 &format!("{field}.keyspace"),
                 format!("there is no keyspace `{name}`"),
                 format!("run `hansa keyspace list` to see the keyspaces{alternative}"),
+            );
+        }
+        if grant.prefix.as_deref() == Some("") {
+            self.add(
+                &format!("{field}.prefix"),
+                "the prefix is empty",
+                "give a prefix, or omit this field to cover all keys",
             );
         }
         self.regions(&format!("{field}.from"), grant.from.iter().flatten());

@@ -95,6 +95,48 @@ fn each_optional_field_of_a_grant_restricts_what_the_grant_allows() {
 }
 
 #[test]
+fn grant_rejects_a_missing_value_that_would_widen_it() {
+    for (limit, field) in [
+        (r#"prefix = """#, "prefix"),
+        (r#"keyspace = """#, "keyspace"),
+        (r#"keyspace = "all", fields = []"#, "fields"),
+        (r#"from = [""]"#, "from"),
+        (r#"held_in = [""]"#, "held_in"),
+    ] {
+        let error = read(&format!("roles.r = [{{ {GET}, {limit} }}]")).unwrap_err();
+        assert!(error.contains(&format!("roles.r[0].{field}")), "{error}");
+    }
+    for field in ["keyspace", "prefix", "levels", "from", "held_in", "fields"] {
+        let grant = serde_json::json!({"may": ["get"], field: null});
+        let json = serde_json::json!({"format": 1, "version": 0, "roles": {"r": [grant]}});
+        let error = Rules::from_json(json.to_string().as_bytes()).unwrap_err();
+        assert!(error.contains("null"), "{field}: {error}");
+    }
+}
+
+#[test]
+fn stored_empty_prefix_keeps_its_meaning_and_blocks_only_a_file_that_has_it() {
+    let json = r#"{"format":1,"version":1,"roles":{"r":[{"may":["get"],"prefix":""}]},"users":{"a_b":{"roles":["r"]}}}"#;
+    let stored = Rules::from_json(json.as_bytes()).unwrap();
+    let need = Need::to(Verb::Get).of(KeyspaceId(0), b"fr/1");
+    let principal = applying(&stored).identify(&user(), at(0));
+    assert!(principal.check(&names(), need).is_ok());
+    // A change of tokens sends the stored grants back.
+    assert!(stored.problems_added_to(&stored, &names()).is_empty());
+    let added = stored.problems_added_to(&Rules::default(), &names());
+    assert_eq!(added.len(), 1);
+
+    let apply = |rules: &Rules| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, toml::Table::try_from(rules).unwrap().to_string()).unwrap();
+        stored.replaced_by(file.path(), &names()).ok()
+    };
+    assert_eq!(apply(&stored), None);
+    let shown = stored.without_empty_prefixes();
+    assert_eq!(apply(&shown), Some(rules(GET, "")));
+}
+
+#[test]
 fn user_is_denied_only_while_its_region_is_missing_from_the_topology() {
     let mut outdated = names().described().clone();
     outdated.topology.regions.truncate(1);

@@ -198,7 +198,7 @@ fn link_grants_are_validated_with_one_problem_for_all_sites() {
 #[test]
 fn registers_have_one_direction_across_all_roles_of_a_user() {
     for (download, is_valid) in [
-        ("", false),
+        ("s", false),
         ("shop-7", false),
         ("{user}/", false),
         ("{user}/status/", false),

@@ -76,6 +76,15 @@ impl Rules {
         let mut rules: Value = serde_json::from_str(json)?;
         let version = rules.get_mut("version");
         *version.context("the access rules have no version")? = Value::from(0_u64);
+        // An empty prefix means the same as none, and a node rejects it in new rules.
+        let roles = rules.get_mut("roles").and_then(Value::as_object_mut);
+        let lists = roles
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, it)| it.as_array_mut());
+        for grant in lists.flatten().filter_map(Value::as_object_mut) {
+            grant.retain(|field, value| field != "prefix" || *value != "");
+        }
         Ok(Rules(rules))
     }
 
@@ -282,6 +291,15 @@ mod tests {
             "users": {"here": {"region": "eu"}, "any": {}}
         });
         assert_eq!(rules.0, expected);
+    }
+
+    #[test]
+    fn saved_empty_prefix_is_restored_as_no_prefix() {
+        let grants = json!([{"may": ["read"], "prefix": ""}, {"may": ["put"], "prefix": "a/"}]);
+        let saved = json!({"version": 7, "roles": {"r": grants}});
+        let rules = Rules::parse(&saved.to_string()).unwrap();
+        let expected = json!([{"may": ["read"]}, {"may": ["put"], "prefix": "a/"}]);
+        assert_eq!(rules.0["roles"]["r"], expected);
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(super) fn as_file(rules: &Rules) -> Result<String, Failure> {
             .to_owned(),
         version => format!("# Version {version}.\n"),
     };
-    let mut bare = rules.clone();
+    let mut bare = rules.without_empty_prefixes();
     for (name, user) in &mut bare.users {
         text.extend(user.keys.drain(..).map(|it| {
             format!(
