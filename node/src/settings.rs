@@ -104,7 +104,9 @@ impl FromStr for Join {
 
     fn from_str(text: &str) -> Result<Join, Self::Err> {
         match text.trim() {
-            "" | "false" => Ok(Join::No),
+            // An unset variable must not make a node that should join start a cluster of its own.
+            "" => Err("the value is empty"),
+            "false" => Ok(Join::No),
             "true" | JOIN_AUTO => Ok(Join::File),
             url if url.contains(':') => Ok(Join::Url(url.to_owned())),
             _ => Err("not a URL"),

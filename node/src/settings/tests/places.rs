@@ -484,6 +484,16 @@ fn the_error_for_invalid_utf8_names_the_line_of_the_first_bad_byte() {
 }
 
 #[test]
+fn an_empty_variable_is_rejected_unless_the_default_is_empty() {
+    for field in FIELDS.iter().filter(|it| it.default != Some("")) {
+        let environment = Partial::environment([(field.environment.to_owned(), String::new())]);
+        let (node, topology) = (NODE.as_bytes(), TOPOLOGY.as_bytes());
+        let said = loaded(node, topology, Partial::default(), environment);
+        assert!(said.contains(field.environment), "{}: {said}", field.name);
+    }
+}
+
+#[test]
 fn an_invalid_flag_or_variable_is_named_instead_of_the_file() {
     let rows = [
         ("node", "mars-1", "node `mars-1` is not in the topology"),
