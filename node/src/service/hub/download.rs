@@ -133,6 +133,7 @@ impl Service {
             current_only: true,
             order_by_key: true,
             options: Some(v1::RequestOptions {
+                level: v1::Level::Eventual.into(),
                 deadline_ms: request.wait_ms.min(crate::limits::CHANGES_WAIT_MAX_MS)
                     + READ_WITHIN.as_millis() as u32,
                 ..v1::RequestOptions::default()

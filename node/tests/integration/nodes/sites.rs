@@ -108,6 +108,9 @@ async fn a_site_copies_every_type_and_writes_only_what_it_uploads() {
         reason(site.get("down/kept", Level::Strong, &[]).await),
         "LEVEL_NOT_SUPPORTED"
     );
+    // A read that names no level therefore does not default to strong.
+    let unnamed = site.get("down/kept", Level::Unspecified, &[]).await;
+    assert!(unnamed.unwrap().is_some());
     // A site's own index covers downloaded and uploaded rows.
     let created = indexes::manage(&site, indexes::create("key")).await;
     assert!(created.unwrap().changed);
