@@ -16,6 +16,7 @@ VALID = {
 INVALID = {
     "put_item": [
         ({"Item": item(p="a")}, "Missing the key"),
+        ({"ConditionExpression": ""}, "Invalid ConditionExpression: The expression can not be empty"),
         ({"Item": KEY | item(p="")}, "empty string"),
         ({"Item": KEY | item(p="é" * 1025)}, "2048"),
         ({"Item": KEY | item(g=1)}, "Type mismatch"),
@@ -48,6 +49,9 @@ INVALID = {
     "query": [
         ({"KeyConditionExpression": "p > :v"}, "not supported"),
         ({"FilterExpression": "r = :v"}, "non-primary key"),
+        ({"KeyConditionExpression": ""}, "KeyConditionExpression"),
+        (values(v=""), "cannot contain an empty string"),
+        (values(v=None), "does not match schema type"),
         ({"Limit": 0}, "greater than or equal to 1"),
         ({"ExclusiveStartKey": KEY}, "starting key"),
         ({"IndexName": "absent"}, "specified index"),
@@ -57,6 +61,8 @@ INVALID = {
     ],
     "scan": [
         ({"Segment": 2, "TotalSegments": 2}, "Segment"),
+        ({"FilterExpression": ""}, "Invalid FilterExpression: The expression can not be empty"),
+        ({"ProjectionExpression": ""}, "Invalid ProjectionExpression: The expression can not be empty"),
         ({"FilterExpression": "((a = b))"}, "redundant parentheses"),
         ({"FilterExpression": "_a = b"}, "Syntax error"),
         ({"FilterExpression": "a.name = b"}, "reserved keyword"),
