@@ -28,6 +28,7 @@ const FIELDS_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) keyspace: String,
+    /// Empty for all keys.
     pub(crate) key_prefix: String,
     /// Whether level `stable` waits only for the regions that write the keyspace.
     pub(crate) writers_only: bool,
@@ -101,10 +102,17 @@ impl Source {
         }
     }
 
+    /// The stream of the sink's keys, without its field limit.
+    pub(crate) fn changes_of_keys(&self, client: &Client) -> Changes {
+        let changes = client.changes(&self.keyspace);
+        match self.key_prefix.is_empty() {
+            true => changes,
+            false => changes.key_prefix(self.key_prefix.clone()),
+        }
+    }
+
     fn changes(&self, client: &Client) -> Changes {
-        let changes = client
-            .changes(&self.keyspace)
-            .key_prefix(self.key_prefix.clone());
+        let changes = self.changes_of_keys(client);
         match &self.fields.requested {
             Some(names) => changes.fields(names),
             None => changes,

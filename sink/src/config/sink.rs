@@ -167,6 +167,14 @@ struct Count {
 
 impl Sink {
     pub(super) fn source(&self) -> anyhow::Result<Source> {
+        ensure!(
+            self.from.key_prefix.as_deref() != Some(""),
+            "`key_prefix` is empty: give a prefix, or remove `key_prefix` to read all keys"
+        );
+        ensure!(
+            self.from.filter.as_ref().is_none_or(|it| !it.is_empty()),
+            "`match` is empty: name at least one field, or remove `match` to accept all changes"
+        );
         let file = self.pseudonym_secret_file.as_deref();
         let pseudonyms = file.map(Pseudonyms::read).transpose()?;
         let matched = self.from.filter.iter().flat_map(|it| it.keys().cloned());
@@ -187,19 +195,9 @@ impl Sink {
         })
     }
 
-    /// Describes the settings that may not have the intended effect, such as a filter that selects everything after an
-    /// unset variable in a template.
+    /// Describes the settings that may not have the intended effect.
     pub(super) fn warnings(&self) -> Vec<String> {
         let (from, mut warnings) = (&self.from, Vec::new());
-        if from.key_prefix.as_deref() == Some("") {
-            warnings.push(format!(
-                "warning: `key_prefix` is empty, so the sink reads the whole keyspace `{}`",
-                from.keyspace
-            ));
-        }
-        if from.filter.as_ref().is_some_and(BTreeMap::is_empty) {
-            warnings.push("warning: `match` is empty, so it accepts every change".to_owned());
-        }
         if let (Some(_), Some(keyspace)) = (&self.pseudonym_secret_file, &self.dead_letters) {
             warnings.push(format!(
                 "warning: the nodes store dead letters with their real keys, so do not let the \
@@ -356,9 +354,10 @@ impl Sink {
             Beginning::Now => (Start::Now, false),
             Beginning::Rows => (Start::Rows, true),
         };
-        let mut spec = ConsumerSpec::new(&from.keyspace)
-            .key_prefix(from.key_prefix.clone().unwrap_or_default())
-            .from(start);
+        let mut spec = ConsumerSpec::new(&from.keyspace).from(start);
+        if let Some(prefix) = &from.key_prefix {
+            spec = spec.key_prefix(prefix.clone());
+        }
         if let Some(slices) = from.slices {
             spec = spec.slices(slices);
         }
@@ -414,11 +413,6 @@ pub(super) fn time(
 mod tests {
     use super::*;
 
-    fn warnings(filters: &str) -> Vec<String> {
-        let text = format!("name = 'hook'\n[from]\nkeyspace = 'orders'\n{filters}");
-        toml::from_str::<Sink>(&text).unwrap().warnings()
-    }
-
     #[test]
     fn writers_only_applies_only_to_sinks_at_level_stable() {
         let sink = |kind: &str| {
@@ -434,14 +428,17 @@ mod tests {
     }
 
     #[test]
-    fn empty_filters_cause_warnings() {
-        let prefix =
-            "warning: `key_prefix` is empty, so the sink reads the whole keyspace `orders`";
-        let fields = "warning: `match` is empty, so it accepts every change";
-        assert_eq!(warnings("key_prefix = ''"), [prefix]);
-        assert_eq!(warnings("match = {}"), [fields]);
-        assert_eq!(warnings("key_prefix = ''\nmatch = {}"), [prefix, fields]);
-        assert!(warnings("").is_empty());
-        assert!(warnings("key_prefix = 'eu/'\nmatch = { state = 'paid' }").is_empty());
+    fn sink_rejects_an_empty_filter() {
+        let error = |filters: &str| {
+            let text = format!("name = 'hook'\n[from]\nkeyspace = 'orders'\n{filters}");
+            let source = toml::from_str::<Sink>(&text).unwrap().source();
+            source.err().map(|it| it.to_string())
+        };
+        for (name, value) in [("key_prefix", "''"), ("match", "{}"), ("fields", "[]")] {
+            let error = error(&format!("{name} = {value}")).unwrap();
+            assert!(error.starts_with(&format!("`{name}` is empty")), "{error}");
+        }
+        assert_eq!(error(""), None);
+        assert_eq!(error("key_prefix = 'eu/'\nmatch = { state = '' }"), None);
     }
 }

@@ -68,11 +68,7 @@ async fn first_page(
     source: &Source,
     start: Start,
 ) -> Option<Result<ChangePage, Error>> {
-    let mut changes = client
-        .changes(&source.keyspace)
-        .key_prefix(source.key_prefix.clone())
-        .keys_only()
-        .from(start);
+    let mut changes = source.changes_of_keys(client).keys_only().from(start);
     let page = tokio::time::timeout(PROBE_INTERVAL, changes.next()).await;
     page.ok().flatten()
 }

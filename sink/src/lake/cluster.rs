@@ -52,9 +52,8 @@ pub(super) async fn confirmed_time(
 
 /// Whether the cluster's agreed time has reached this time. Unlike a node's status, this needs no further permission.
 async fn has_passed(client: &Client, source: &Source, time: SystemTime) -> anyhow::Result<bool> {
-    let mut changes = client
-        .changes(&source.keyspace)
-        .key_prefix(source.key_prefix.clone())
+    let mut changes = source
+        .changes_of_keys(client)
         .keys_only()
         .from(Start::Time(time + START_AHEAD_MAX));
     let page = changes.next().await;

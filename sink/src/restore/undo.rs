@@ -55,7 +55,7 @@ pub(crate) struct UndoOptions {
     #[arg(long, value_name = "TIME")]
     to: TimeArgument,
     /// Undo only the changes to partition keys that start with this prefix
-    #[arg(long, value_name = "PREFIX")]
+    #[arg(long, value_name = "PREFIX", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key_prefix: Option<String>,
     /// Write without asking for confirmation
     #[arg(long)]
@@ -444,12 +444,6 @@ fn select_keyspaces(
     let source = &options.source;
     let prefix = options.key_prefix.as_deref().unwrap_or_default();
     let mut names = source.selected(archive)?;
-    if options.key_prefix.as_deref() == Some("") {
-        note!(
-            "warning: --key-prefix is empty, so the undo covers the whole keyspace `{}`",
-            source.keyspace
-        );
-    }
     for part in &nodes.topology.keyspaces {
         let is_left_out = part.part_of == source.keyspace && !names.contains(&part.name);
         if is_left_out && may_hold(&part.name, prefix, nodes) {

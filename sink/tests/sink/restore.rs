@@ -270,7 +270,7 @@ async fn restore_and_undo_bring_back_every_type() {
     let listed = "plan: put back 99 rows, remove 0 rows\n  left alone: 1 row (written after";
     check(&world, 0, plan, listed);
     let widened = format!("{} --key-prefix= --dry-run", undo("register"));
-    check(&world, 0, widened, "the whole keyspace `register`");
+    check(&world, 2, widened, "a value is required for '--key-prefix");
     assert_eq!(rows(&world, "register").len(), 1002);
 
     let others = ["counter", "quota", "set", "map", "multi", "bundle"];
