@@ -1,12 +1,24 @@
-//! Reads small text files that contain settings or secrets.
+//! Local files: reads settings and secrets, and chooses the directory for temporary files.
 
+use std::env;
 use std::io::Read as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 
 /// The maximum size of a file of settings or secrets. A wrong path must not fill the memory.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The default directory for temporary files. Unlike `/tmp`, it is not normally held in memory.
+const LARGE_TEMPORARY_FILES: &str = "/var/tmp";
+
+/// The directory for large temporary files, unless an option names one.
+pub(crate) fn temporary_directory() -> PathBuf {
+    match env::var_os("TMPDIR").is_none() && Path::new(LARGE_TEMPORARY_FILES).is_dir() {
+        true => LARGE_TEMPORARY_FILES.into(),
+        false => env::temp_dir(),
+    }
+}
 
 /// Reads a small file, and removes the byte order mark that Windows editors add.
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {

@@ -26,6 +26,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::column::{Cells, Column};
 use self::overwrites::Overwrites;
 use crate::connect::ConnectionOptions;
+use crate::file::temporary_directory;
 use crate::nodes::Nodes;
 
 /// The cluster's limit for a partition key and a sort key combined, in bytes.
@@ -52,6 +53,12 @@ pub(crate) struct Options {
     /// Write at this level: eventual, session, regional or strong [default: regional if the keyspace accepts no other writes, otherwise the keyspace's default level]
     #[arg(long, value_name = "LEVEL")]
     level: Option<Consistency>,
+    /// Keep the last of the rows that have the same key, instead of rejecting the file
+    #[arg(long)]
+    last_wins: bool,
+    /// Sort the keys in this directory, to find duplicates [default: $TMPDIR, or /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    temp_dir: Option<PathBuf>,
     #[command(flatten)]
     connection: ConnectionOptions,
 }
@@ -73,7 +80,7 @@ struct ParquetInput {
 
 type Rows = mpsc::Receiver<(Key, Bytes)>;
 
-/// Reads the file twice, so that nothing is written if any part of the file is unreadable.
+/// Reads the file twice, so that nothing is written if any part of the file is unreadable, or if a row would overwrite another.
 pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let unread = || format!("{}: nothing was imported", options.table.file.display());
     // In the first pass, a panic means that the Parquet reader has found damage. `finish` reports it, so the panic
@@ -81,13 +88,18 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     let (mut rows, reading) = options.table.read();
-    let mut overwrites = Overwrites::default();
+    let directory = options.temp_dir.clone().unwrap_or_else(temporary_directory);
+    let mut overwrites = Overwrites::new(&directory);
     while let Some((key, _)) = rows.recv().await {
-        overwrites.record(&key);
+        if !options.last_wins {
+            overwrites.record(&key).with_context(unread)?;
+        }
     }
-    let warnings = overwrites.into_warnings();
     std::panic::set_hook(usual);
     finish(reading).await.with_context(unread)?;
+    if !options.last_wins {
+        overwrites.check().with_context(unread)?;
+    }
     let client = options.connection.client().await?;
     let (rows, reading) = options.table.read();
     let partly = || {
@@ -99,9 +111,6 @@ pub(crate) async fn run(options: Options) -> anyhow::Result<()> {
     };
     let count = put(&client, &options, rows).await.with_context(partly)?;
     finish(reading).await.with_context(partly)?;
-    for warning in warnings {
-        note!("warning: {warning}");
-    }
     note!("imported {count} rows into {}", options.into);
     Ok(())
 }

@@ -37,7 +37,7 @@ mod predecessor;
 mod progress;
 mod record;
 mod source;
-mod spool;
+pub(crate) mod spool;
 mod target;
 mod time;
 mod topology;

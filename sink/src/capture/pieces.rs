@@ -4,10 +4,8 @@
 //! therefore *spooled*: read at full speed into a temporary file.
 
 use std::collections::VecDeque;
-use std::env;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
@@ -20,6 +18,7 @@ use hansa_backup::format::{Note, ShardEncoder};
 use hansa_client::admin::ShardPage;
 use tokio::task::spawn_blocking;
 
+use crate::file::temporary_directory;
 use crate::health::Health;
 
 /// The size of the first parts of an upload. S3 requires at least 5 MiB.
@@ -27,9 +26,6 @@ const PART_BYTES: usize = 8 << 20;
 
 /// The part size doubles after this many parts. The 10,000 parts that S3 allows then hold about 500 GB.
 const PARTS_PER_SIZE: usize = 2000;
-
-/// The default directory for a spool. Unlike `/tmp`, it is not normally held in memory.
-const LARGE_TEMPORARY_FILES: &str = "/var/tmp";
 
 pub(super) enum Piece {
     Part(Bytes),
@@ -116,13 +112,6 @@ impl Pieces {
         self.encoder = Some(encoder);
         self.parts += 1;
         Ok(Piece::Part(part.into()))
-    }
-}
-
-fn temporary_directory() -> PathBuf {
-    match env::var_os("TMPDIR").is_none() && Path::new(LARGE_TEMPORARY_FILES).is_dir() {
-        true => LARGE_TEMPORARY_FILES.into(),
-        false => env::temp_dir(),
     }
 }
 

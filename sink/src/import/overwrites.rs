@@ -1,65 +1,83 @@
-//! Detects rows that have the same key as an earlier row.
+//! Detects rows that have the same key as an earlier row. The keys are sorted on disk, so the file can have any size.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
 
-use hansa_client::Key;
+use anyhow::ensure;
+use hansa_client::{Bytes, Key};
 
-/// How many different keys are remembered. This many fit into a table of about 140 MB.
-const KEYS_MAX: usize = 7_000_000;
+use crate::restore::spool::Sorter;
 
-/// How many overwrites the warning lists.
+/// How many overwrites the error lists.
 const EXAMPLES_MAX: usize = 10;
 
-#[derive(Default)]
 pub(super) struct Overwrites {
-    hasher: RandomState,
+    keys: Sorter,
     rows: u64,
-    /// The number of the latest row for each key's hash. A collision can only cause a wrong warning.
-    latest: HashMap<u64, u64>,
-    /// The number of the first row whose key was not remembered.
-    full_at: Option<u64>,
-    count: usize,
-    examples: Vec<String>,
 }
 
 impl Overwrites {
-    /// Records the key of the next row.
-    pub(super) fn record(&mut self, key: &Key) {
-        self.rows += 1;
-        let (row, hash) = (self.rows, self.hasher.hash_one(key));
-        if let Some(latest) = self.latest.get_mut(&hash) {
-            let earlier = std::mem::replace(latest, row);
-            self.count += 1;
-            if self.examples.len() < EXAMPLES_MAX {
-                self.examples
-                    .push(format!("row {row} overwrites {earlier}"));
-            }
-        } else if self.latest.len() < KEYS_MAX {
-            self.latest.insert(hash, row);
-        } else {
-            self.full_at.get_or_insert(row);
+    pub(super) fn new(temporary: &Path) -> Overwrites {
+        Overwrites {
+            keys: Sorter::new(temporary),
+            rows: 0,
         }
     }
 
-    pub(super) fn into_warnings(mut self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if self.count > EXAMPLES_MAX {
-            self.examples
-                .push(format!("and {} more", self.count - EXAMPLES_MAX));
+    /// Records the key of the next row.
+    pub(super) fn record(&mut self, key: &Key) -> anyhow::Result<()> {
+        self.rows += 1;
+        let length = (key.partition.len() as u32).to_be_bytes();
+        let whole = [&length[..], &key.partition[..], &key.sort[..]].concat();
+        self.keys.add(&whole, self.rows, &[])
+    }
+
+    /// Fails if two rows have the same key.
+    pub(super) fn check(self) -> anyhow::Result<()> {
+        let mut sorted = self.keys.finish()?;
+        let (mut count, mut examples) = (0_usize, Vec::new());
+        let mut previous: Option<(Bytes, u64)> = None;
+        while let Some((key, row, _)) = sorted.pop()? {
+            if let Some((_, earlier)) = previous.filter(|it| it.0 == key) {
+                count += 1;
+                if count <= EXAMPLES_MAX {
+                    examples.push(format!("row {row} would overwrite row {earlier}"));
+                }
+            }
+            previous = Some((key, row));
         }
-        if self.count > 0 {
-            warnings.push(format!(
-                "some rows have the same key, and a register keeps only the last one: {}; to keep \
-                 them all, choose a unique --key or add --sort",
-                self.examples.join(", ")
-            ));
+        if count > EXAMPLES_MAX {
+            examples.push(format!("and {} more", count - EXAMPLES_MAX));
         }
-        if let Some(row) = self.full_at {
-            warnings.push(format!(
-                "keys that first occur in row {row} or later were not checked for duplicates"
-            ));
+        ensure!(
+            count == 0,
+            "some rows have the same key: {}. To keep them all, choose a unique --key or add --sort. \
+             To keep only the last row of each key, add --last-wins",
+            examples.join(", ")
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(keys: &[(&'static str, &'static str)]) -> anyhow::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let mut overwrites = Overwrites::new(directory.path());
+        for &(partition, sort) in keys {
+            let (partition, sort) = (Bytes::from(partition), Bytes::from(sort));
+            overwrites.record(&Key { partition, sort })?;
         }
-        warnings
+        overwrites.check()
+    }
+
+    #[test]
+    fn import_rejects_only_rows_with_the_same_partition_key_and_sort_key() {
+        assert!(check(&[]).is_ok());
+        assert!(check(&[("ab", ""), ("a", "b"), ("a", "c")]).is_ok());
+        let error = check(&[("a", "b"), ("c", ""), ("a", "b")]).unwrap_err();
+        let expected = "same key: row 3 would overwrite row 1.";
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }

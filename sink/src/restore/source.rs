@@ -1,8 +1,7 @@
 //! The options and checks that the commands share: which keyspaces to read from the archive, and whether they may be read here.
 
 use std::collections::BTreeSet;
-use std::env;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -17,6 +16,7 @@ use crate::archive::hold::while_held;
 use crate::archive::settings::keep_restriction;
 use crate::archive::{Archive, ArchiveLocation, RestorePoint};
 use crate::connect::ConnectionOptions;
+use crate::file::temporary_directory;
 use crate::nodes::Nodes;
 
 /// How often the archive is checked while waiting for the backup.
@@ -24,9 +24,6 @@ const POLL_EVERY: Duration = Duration::from_millis(500);
 
 /// A backup that is further behind than this is not running, so a command does not wait for it.
 const LAG_MAX_MS: u64 = 300_000;
-
-/// The default directory for temporary files. Unlike `/tmp`, it is not normally held in memory.
-const LARGE_TEMPORARY_FILES: &str = "/var/tmp";
 
 #[derive(clap::Args)]
 pub(super) struct SourceOptions {
@@ -83,12 +80,7 @@ impl SourceOptions {
 
 impl ArchiveOptions {
     pub(super) fn temporary_directory(&self) -> PathBuf {
-        let is_chosen = env::var_os("TMPDIR").is_some();
-        let default = || match is_chosen || !Path::new(LARGE_TEMPORARY_FILES).is_dir() {
-            true => env::temp_dir(),
-            false => LARGE_TEMPORARY_FILES.into(),
-        };
-        self.temp_dir.clone().unwrap_or_else(default)
+        self.temp_dir.clone().unwrap_or_else(temporary_directory)
     }
 
     pub(super) async fn open(&self) -> anyhow::Result<Archive> {

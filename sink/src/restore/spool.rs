@@ -27,7 +27,7 @@ const FAN_IN: usize = 32;
 const POSITION_BYTES: usize = 8;
 
 /// A key, a number that orders the records of one key, and a value.
-pub(super) type Record = (Bytes, u64, Bytes);
+pub(crate) type Record = (Bytes, u64, Bytes);
 
 /// A temporary file that is being written.
 pub(super) struct Spool {
@@ -122,7 +122,7 @@ impl SpoolReader {
 
 /// Sorts values by key and number in bounded memory. Values with the same key and number stay in the order in which they were added, because
 /// each stored value starts with its position.
-pub(super) struct Sorter {
+pub(crate) struct Sorter {
     directory: PathBuf,
     bytes_max: usize,
     records: Vec<Record>,
@@ -133,7 +133,7 @@ pub(super) struct Sorter {
 }
 
 impl Sorter {
-    pub(super) fn new(directory: &Path) -> Sorter {
+    pub(crate) fn new(directory: &Path) -> Sorter {
         Sorter {
             directory: directory.to_owned(),
             bytes_max: SORT_BYTES,
@@ -145,7 +145,7 @@ impl Sorter {
     }
 
     /// Copies the key and the value, because a slice of a page would keep the whole page in memory.
-    pub(super) fn add(&mut self, key: &[u8], number: u64, value: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn add(&mut self, key: &[u8], number: u64, value: &[u8]) -> anyhow::Result<()> {
         self.added += 1;
         let position: [u8; POSITION_BYTES] = self.added.to_be_bytes();
         let value = Bytes::from([position.as_slice(), value].concat());
@@ -182,14 +182,14 @@ impl Sorter {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> anyhow::Result<Sorted> {
+    pub(crate) fn finish(mut self) -> anyhow::Result<Sorted> {
         self.spill()?;
         Sorted::of(self.levels.into_iter().flatten().collect())
     }
 }
 
 /// The records of several sorted files, in order.
-pub(super) struct Sorted {
+pub(crate) struct Sorted {
     files: Vec<SpoolReader>,
     /// The first unread record of each file, with the file's index.
     heads: BinaryHeap<Reverse<(Record, usize)>>,
@@ -204,7 +204,7 @@ impl Sorted {
         Ok(Sorted { files, heads })
     }
 
-    pub(super) fn pop(&mut self) -> anyhow::Result<Option<Record>> {
+    pub(crate) fn pop(&mut self) -> anyhow::Result<Option<Record>> {
         let record = self.pop_stored()?;
         Ok(record.map(|(key, number, value)| (key, number, value.slice(POSITION_BYTES..))))
     }

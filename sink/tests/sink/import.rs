@@ -9,14 +9,14 @@ async fn a_file_is_imported_completely_or_not_at_all() {
     }
     let world = World::start(false).await;
     let folder = world.folder.path();
-    let import = |select: &str, compression: &str, keyspace: &str| {
+    let import = |select: &str, compression: &str, into: &str| {
         python(
             folder,
             &format!(
                 "import duckdb; duckdb.sql(\"COPY (SELECT {select} FROM range(600) t(i)) TO 'segments.parquet' (COMPRESSION {compression})\")"
             ),
         );
-        let line = recipe("sh", "import").replace("profiles", keyspace);
+        let line = recipe("sh", "import").replace("profiles", into);
         let output = sink(folder)
             .args(line.split_whitespace().skip(1))
             .env("HANSA_ENDPOINTS", &world.url)
@@ -66,18 +66,24 @@ async fn a_file_is_imported_completely_or_not_at_all() {
     assert_eq!(world.get("0").await, None);
 
     let select = "i // 2 AS user, 's' || i AS segment, [i] AS other";
-    let (code, said) = import(select, "snappy", "nowhere");
+    let (code, said) = import(select, "snappy", "profiles");
+    assert_eq!(code, Some(1), "{said}");
+    for part in [
+        "nothing was imported",
+        "row 2 would overwrite row 1, row 4 would overwrite row 3",
+        "and 290 more",
+        "--last-wins",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+    assert_eq!(world.get("0").await, None);
+    let (code, said) = import(select, "snappy", "nowhere --last-wins");
     assert!(code == Some(1) && said.contains("nowhere"), "{said}");
     for compression in ["gzip", "zstd"] {
-        let (code, said) = import(select, compression, "profiles");
-        assert_eq!(code, Some(0), "{said}");
-        for part in [
-            "row 2 overwrites 1, row 4 overwrites 3",
-            "and 290 more",
-            "\nimported 600 rows into profiles\n",
-        ] {
-            assert!(said.contains(part), "{said}");
-        }
+        assert_eq!(
+            import(select, compression, "profiles --last-wins"),
+            (Some(0), "imported 600 rows into profiles\n".to_owned())
+        );
     }
     let typed = "printf('00112233-4455-6677-8899-%012x', i)::UUID AS user, \
                  '2024-01-31 12:00:00.123456789'::TIMESTAMP_NS AS segment";
