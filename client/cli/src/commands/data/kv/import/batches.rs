@@ -55,6 +55,8 @@ struct KeyspaceQueue {
     batch_lines: usize,
     /// The current limit on the bytes of a batch with more than [`LINES_MIN`] lines.
     batch_bytes: usize,
+    /// The shortest duration of a batch. It approximates the round trips of a strong write, which do not grow with the batch.
+    fastest: Duration,
     uses_batches: bool,
 }
 
@@ -109,6 +111,7 @@ impl Batcher {
                     batches_in_flight: 0,
                     batch_lines: LINES_MIN,
                     batch_bytes: BYTES_MIN,
+                    fastest: Duration::MAX,
                     uses_batches: true,
                 };
                 self.keyspaces.insert(keyspace, queue);
@@ -177,10 +180,11 @@ impl Batcher {
         };
         queue.batches_in_flight -= 1;
         let Some(took) = took else { return };
+        queue.fastest = queue.fastest.min(took);
         if took > self.timeout / 4 {
             queue.batch_lines = (slot.lines.min(queue.batch_lines) / 2).max(LINES_MIN);
             queue.batch_bytes = (slot.bytes.min(queue.batch_bytes) / 2).max(BYTES_MIN);
-        } else if took < self.timeout / 10 {
+        } else if took < (queue.fastest + self.timeout / 10).min(self.timeout / 5) {
             queue.batch_lines = (2 * slot.lines).clamp(queue.batch_lines, BATCH_ITEMS_MAX);
             queue.batch_bytes = (2 * slot.bytes).clamp(queue.batch_bytes, BYTES_MAX);
         }
@@ -252,6 +256,20 @@ mod tests {
             [16, 32, 64, 128, 256, 512, 1000]
         );
         assert_eq!([TIMEOUT / 2; 3].map(&mut send), [1000, 500, 250]);
+    }
+
+    #[test]
+    fn import_batches_grow_although_strong_writes_wait_for_distant_regions() {
+        let mut batcher = filled(None, 5000, 1);
+        let send = |ms| {
+            let request = batcher.next_request().unwrap();
+            batcher.ended(request.slot, Some(Duration::from_millis(ms)));
+            request.lines.len()
+        };
+        assert_eq!(
+            [600, 650, 700, 1100, 1100].map(send),
+            [16, 32, 64, 128, 128]
+        );
     }
 
     #[test]
