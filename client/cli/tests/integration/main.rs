@@ -13,6 +13,7 @@ mod config;
 mod conformance;
 mod dev;
 mod empty_nodes;
+mod imports;
 mod indexes;
 mod keyspaces;
 mod kv;

@@ -215,36 +215,107 @@ fn import_reads_plain_json_records() {
     );
 }
 
-#[test]
-fn import_reports_records_that_overwrite_each_other() {
+/// Runs an import from a file and from a pipe. Both must be rejected with these words, and write nothing.
+fn assert_rejected(input: &str, options: &str, parts: &[&str]) {
     let world = World::new();
-    let import = [
-        "kv",
-        "import",
-        "-",
-        "--keyspace",
-        "profiles",
-        "--key",
-        "id",
-        "--value",
-        "v",
-    ];
-    let table = b"id,v\n1,a\n2,b\n1,c\n1,d\n";
-    let text = world.fed(&import, table);
-    assert_eq!((code(&text), out(&text)), (0, "imported 4\n"));
-    assert!(
-        err(&text).contains("line 4 overwrites 2, line 5 overwrites 4;"),
-        "{}",
-        err(&text)
+    std::fs::write(world.folder.path().join("input"), input).unwrap();
+    let options: Vec<&str> = options.split(' ').collect();
+    let command = |file: &'static str| [&["kv", "import", file][..], &options[..]].concat();
+    for rejected in [
+        world.run(&command("input")),
+        world.fed(&command("-"), input.as_bytes()),
+    ] {
+        assert_eq!(code(&rejected), 2, "{input}: {}", err(&rejected));
+        for part in parts {
+            assert!(err(&rejected).contains(part), "{part}: {}", err(&rejected));
+        }
+    }
+    assert_eq!(world.cluster.executed(), 0);
+}
+
+const BY_ID: &str = "--keyspace profiles --key id";
+
+const SAME_KEYS: &str = "id,v\n1,a\n2,b\n1,c\n1,d\n";
+
+#[test]
+fn import_rejects_records_with_the_same_key_before_any_write() {
+    let lines = "line 4 repeats line 2, line 5 repeats line 4.";
+    assert_rejected(SAME_KEYS, BY_ID, &[lines, "--sort", "--last-wins"]);
+    assert_rejected(
+        r#"[{"id":7},{"id":"7"}]"#,
+        BY_ID,
+        &["entry 2 repeats entry 1"],
     );
+    assert_eq!(imported_by_id(SAME_KEYS, &["--sort", "v"]).len(), 4);
+    assert_eq!(imported_by_id(SAME_KEYS, &["--lines", "2-3"]).len(), 2);
+}
+
+#[test]
+fn import_with_last_wins_writes_and_counts_only_the_last_record_of_a_key() {
+    let world = World::new();
+    let import = format!("kv import - {BY_ID} --value v --last-wins -o json");
+    let import: Vec<&str> = import.split(' ').collect();
+    let report = json(out(&world.fed(&import, SAME_KEYS.as_bytes())));
+    assert_eq!(report, json(r#"{"imported":2,"overwritten":2}"#));
+    assert_eq!(world.cluster.executed(), 2);
     assert_eq!(out(&world.run(&["kv", "get", "profiles", "1"])), "d");
-    let report = json(out(
-        &world.fed(&[&import[..], &["-o", "json"]].concat(), table)
-    ));
-    assert_eq!(report["overwritten"], 2);
-    assert!(report["warnings"][0].is_string(), "{report}");
-    let sorted = world.fed(&[&import[..], &["--sort", "v"]].concat(), table);
-    assert_eq!((code(&sorted), err(&sorted)), (0, ""));
+}
+
+#[test]
+fn import_adds_the_amounts_and_elements_of_records_with_the_same_key() {
+    let table = b"id,v\n1,5\n1,7\n1,5\n";
+    let stock = imported(
+        table,
+        &["--keyspace", "stock", "--key", "id", "--amount", "v"],
+    );
+    assert_eq!(json(&stock)["amount"], 17);
+    let carts = imported(
+        table,
+        &["--keyspace", "carts", "--key", "id", "--element", "v"],
+    );
+    assert_eq!(carts.lines().count(), 2, "{carts}");
+}
+
+#[test]
+fn import_names_a_totals_row_before_any_write_and_can_skip_or_import_it() {
+    let table = "id,v\nTEA,5\nINK,7\nTotal,12\n,\n";
+    let parts = [
+        "line 4",
+        "`Total,12`",
+        "--last-row skip",
+        "--last-row import",
+    ];
+    assert_rejected(table, BY_ID, &parts);
+    assert_rejected(table, "--keyspace stock --key id --amount v", &parts);
+    assert_rejected(&table.replace("Total", ""), BY_ID, &["--last-row skip"]);
+    assert_eq!(imported_by_id(table, &["--last-row", "skip"]).len(), 2);
+    assert_eq!(imported_by_id(table, &["--last-row", "import"]).len(), 3);
+    assert_eq!(imported_by_id(&table.replace("Total", "PEN"), &[]).len(), 3);
+}
+
+#[test]
+fn import_rejects_quotes_that_have_two_meanings() {
+    for table in [
+        "id,v\n1,\"Big sale\n2,Screen 12\"\n",
+        "id\tv\n1\t\"Hamlet\"\n",
+    ] {
+        assert_rejected(table, BY_ID, &["line 2", "--quotes csv", "--quotes none"]);
+    }
+}
+
+#[test]
+fn import_does_not_end_silently_at_an_invalid_line_that_is_not_selected() {
+    let rest = imported_by_id("id,v\n1,a,b\n2,c\n", &["--value", "v", "--lines", "3-"]);
+    assert_eq!(rest, ["2=c"]);
+    let options = format!("{BY_ID} --lines 3-");
+    assert_rejected("id,v\n1,\"a\"b\n2,c\n", &options, &["line 2"]);
+    assert_rejected(r#"[{"id":1},7,{"id":3}]"#, &options, &["entry 2"]);
+}
+
+#[test]
+fn import_rejects_an_export_of_several_keyspaces_for_one_keyspace() {
+    let parts = ["line 2", "`profiles` and of `stock`"];
+    assert_rejected(&EXPORTED.join("\n"), "--keyspace counters", &parts);
 }
 
 #[test]
@@ -544,7 +615,8 @@ fn dynamodb_import_uses_the_given_region() {
         let data = world.folder.path().join("export/data");
         std::fs::create_dir_all(&data).unwrap();
         std::fs::write(data.join("items.json.gz"), "").unwrap();
-        let import = world.run(&["dynamodb", "import", "Orders", "export", "--region", region]);
+        let command = ["dynamodb", "import", "Orders", "export", "--region", region];
+        let import = world.run(&[&command[..], &["--without-manifests"]].concat());
         assert!(err(&import).contains("does not exist"), "{}", err(&import));
         assert_eq!(world.cluster.seen()[0].node, format!("{region}-1"));
     }

@@ -406,6 +406,8 @@ Examples:
 An export is not a snapshot: each row appears as it was when it was read. With --level strong, it reflects all strong \
 writes that were acknowledged before the command. Keyspaces of type distinct cannot be exported; use `hansa backup create` for them.
 
+Exits with code 1 if the export lacks a value, because it is limited to some fields and the value is not a JSON object.
+
 Example:
   hansa kv export profiles carts > backup.jsonl")]
     Export {
@@ -476,9 +478,13 @@ field.
 
 With --keyspace and --key, the file contains plain records: JSON objects, or CSV or TSV rows below a header. Options \
 such as --key select fields or columns by name. Cells are imported as strings. An ambiguous number, such as 12,5, is \
-rejected unless --cells specifies how to interpret it. The command warns about records that have the same key.
+rejected unless --cells specifies how to interpret it. Records with the same key are rejected without --last-wins, except \
+with --amount or --element. A last row that looks like a totals row is rejected without --last-row.
 
-Writes to the same row are applied in file order. A regular file is validated completely before the first write. \
+With only --keyspace, the file is an export of one keyspace, and its rows are copied into the named keyspace.
+
+Writes to the same row are applied in file order. The input is validated completely before the first write, unless it \
+is a pipe and --keyspace is not given. \
 After a failed line or Ctrl-C, the import starts no further writes. The error then lists every line that was not \
 applied or may have been applied, and gives the --lines value with which the same command resumes. Importing an \
 `incr` line twice applies the increment twice.
@@ -489,6 +495,7 @@ lines were applied, and otherwise with the code of the failure.
 Examples:
   hansa kv import backup.jsonl --level eventual
   hansa kv export carts | hansa kv import - --endpoint http://127.0.0.1:8101
+  hansa kv export carts | hansa kv import - --keyspace carts-2
   hansa kv import customers.csv --keyspace profiles --key id
   hansa kv import customers.json --keyspace profiles --key id --value address
   hansa kv import articles.csv --keyspace profiles --key sku --cells comma --convert price

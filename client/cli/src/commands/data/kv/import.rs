@@ -5,8 +5,8 @@
 //!
 //! # Invariants
 //!
-//! * A regular file is parsed completely before the first write, so a syntax error or an oversized row leaves the cluster
-//!   unchanged. A pipe can be read only once and is not checked in advance.
+//! * The input is checked completely before the first write, so an invalid record or a duplicate key leaves the cluster unchanged.
+//!   The exception is a pipe without `--keyspace`, which can be an endless log of changes, and is checked as it is read.
 //! * Writes to the same row take effect in file order. The exception is non-negative increments, which commute.
 //! * After a line has failed, no later line starts. No write starts after a signal. An import is not atomic, so the command reports which
 //!   lines failed and which lines have an unknown outcome.
@@ -15,20 +15,24 @@
 //!
 //! 1. `args.rs`: the options.
 //! 2. This file: the loop that starts writes and collects their outcomes.
-//! 3. `file.rs`: opens the input and selects a parser.
+//! 3. `source.rs` and `file.rs`: open the input and select a parser.
 //! 4. `text.rs`: decodes other character encodings to UTF-8.
-//! 5. `json/` and `csv/`: the two parsers.
-//! 6. `order.rs`: decides which writes may run concurrently.
-//! 7. `batches.rs` and `send.rs`: group those writes into requests, and send them.
-//! 8. `warnings.rs`: duplicate keys and other findings that do not stop the import.
+//! 5. `json/` and `csv/`: the two parsers. `warnings.rs` collects their findings that do not stop the import.
+//! 6. `check.rs`: the checks before the first write, with `duplicates.rs` and `copy.rs`.
+//! 7. `order.rs`: decides which writes may run concurrently.
+//! 8. `batches.rs` and `send.rs`: group those writes into requests, and send them.
 
 pub(super) mod args;
 mod batches;
+mod check;
+mod copy;
 mod csv;
+mod duplicates;
 pub(super) mod file;
 mod json;
 mod order;
 mod send;
+mod source;
 mod text;
 mod warnings;
 
@@ -45,12 +49,14 @@ use tokio::task::{Id, JoinError, JoinSet};
 
 use self::args::ImportArgs;
 use self::batches::{Batcher, Line, Request, size};
+use self::copy::CopyCheck;
+use self::duplicates::Duplicates;
 use self::file::{ChangeReader, Item, Origin};
 use self::order::{RowId, WriteScheduler};
 use self::send::{Outcome, prevents_batches, send};
-use self::warnings::Overwrites;
-use super::KvContext;
+use self::source::Source;
 use super::line::{Change, Write};
+use super::{KvContext, types};
 use crate::terminal::exit::{Code, Failure, Stopped, code_after_printing};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::numbers::NumberRanges;
@@ -80,9 +86,8 @@ struct Import<'a> {
     applied: u64,
     /// The number of lines that were skipped because their `expires_at_ms` has passed or is about to pass.
     expired: u64,
-    /// Detects duplicate keys in CSV rows or JSON records that are imported with `--key`. `None` if the file is in the format of
-    /// `hansa kv export`, in which several writes to one row are intentional.
-    overwrites: Option<Overwrites>,
+    /// The number of records that `--last-wins` leaves out.
+    overwritten: u64,
     failed: Vec<u64>,
     maybe: BTreeMap<u64, Option<String>>,
     /// The number of lines processed. `last` is the line number of the latest one.
@@ -98,17 +103,23 @@ struct Import<'a> {
 }
 
 pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code, Failure> {
-    let open = || ChangeReader::open(&args.file, args.encoding, args.records().as_ref());
-    // A pipe can be read only once, so only regular files are checked in advance.
-    let checked = args.file.is_file().then(open).transpose()?;
-    let changes = open()?;
-    let mut interrupt = Interrupt::new()?;
-    if let Some(checked) = checked {
-        check(checked, args, &mut interrupt).await?;
-    }
+    let open = |source: Source| ChangeReader::of(source, args.encoding, args.records().as_ref());
+    let source = Source::open(&args.file)?;
+    let is_checked = source.is_regular_file || args.keyspace.is_some();
+    let (changes, duplicates, mut interrupt) = if is_checked {
+        let mut interrupt = Interrupt::new()?;
+        let (source, duplicates) = tokio::select! {
+            checked = check_input(work, source, args) => checked?,
+            () = interrupt.received() => return Err(Failure::Interrupted(Applied::No, "")),
+        };
+        (open(source)?, duplicates, interrupt)
+    } else {
+        // Opening waits for the first bytes of the pipe, and a signal must be able to end that wait.
+        (open(source)?, Duplicates::default(), Interrupt::new()?)
+    };
     let bar = ProgressBar::new();
-    let mut import = Import::new(work, changes.origin.clone(), args);
-    let mut items = read_ahead(changes, args)?;
+    let mut import = Import::new(work, changes.origin.clone(), args, duplicates.count());
+    let mut items = read_ahead(changes, args, duplicates)?;
     while !import.is_done() {
         tokio::select! {
             biased;
@@ -130,14 +141,21 @@ pub(super) async fn run(work: &KvContext<'_>, args: &ImportArgs) -> Result<Code,
 }
 
 /// The writes of a file that the options select.
-fn wanted(changes: ChangeReader, args: &ImportArgs) -> impl Iterator<Item = Item> + Send + use<> {
+fn wanted(
+    mut changes: ChangeReader,
+    args: &ImportArgs,
+) -> impl Iterator<Item = Item> + Send + use<> {
     let lines = args.lines.clone();
     let last = lines.as_ref().map_or(u64::MAX, NumberRanges::last);
-    let is_wanted =
-        move |(number, _): &Item| lines.as_ref().is_none_or(|lines| lines.contain(*number));
-    let changes = changes.take_while(move |(number, _)| *number <= last);
-    let changes = changes.filter(is_wanted);
-    changes.map(|(number, write)| (number, write.and_then(within_limits)))
+    std::iter::from_fn(move || {
+        loop {
+            let (number, write) = changes.next().filter(|(number, _)| *number <= last)?;
+            // An error that hides the later lines counts even if its own line is not selected.
+            if lines.as_ref().is_none_or(|lines| lines.contain(number)) || changes.is_stuck() {
+                return Some((number, write.and_then(within_limits)));
+            }
+        }
+    })
 }
 
 /// Rejects a write that every node would reject because of its size.
@@ -175,38 +193,44 @@ fn spawn_reader(read: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Validates the whole file before the first write, so that an error leaves the cluster unchanged.
-async fn check(
-    changes: ChangeReader,
+/// Runs [`check::run`] on another thread.
+async fn check_input(
+    work: &KvContext<'_>,
+    source: Source,
     args: &ImportArgs,
-    interrupt: &mut Interrupt,
-) -> Result<(), Failure> {
-    let origin = changes.origin.clone();
-    let mut items = wanted(changes, args);
-    let (tell, told) = oneshot::channel();
+) -> Result<(Source, Duplicates), Failure> {
+    let copy = match args.copy_target() {
+        Some(target) => {
+            let known = types::keyspaces(&work.options.reach).await;
+            Some(CopyCheck::new(target, &known))
+        }
+        None => None,
+    };
+    let (args, (tell, told)) = (args.clone(), oneshot::channel());
     spawn_reader(move || {
-        let bar = ProgressBar::new();
-        let wrong = items.find_map(|(number, write)| {
-            bar.show(origin.taken(), origin.size, || format!("checked {number}"));
-            write.err().map(|what| origin.wrong(number, &what))
-        });
-        drop(bar);
         // Sending fails only if a signal has ended the check, in which case the result is not needed.
-        let _ = tell.send(wrong);
+        let _ = tell.send(check::run(source, &args, copy));
     })?;
-    tokio::select! {
-        wrong = told => wrong.ok().flatten().map_or(Ok(()), Err),
-        () = interrupt.received() => Err(Failure::Interrupted(Applied::No, "")),
-    }
+    told.await.map_err(|_| {
+        Failure::local("the check of the input was aborted; report this error as a bug")
+    })?
 }
 
 /// Parses the input on another thread, up to [`AHEAD`] writes ahead.
-fn read_ahead(changes: ChangeReader, args: &ImportArgs) -> Result<Receiver<Item>, Failure> {
+fn read_ahead(
+    changes: ChangeReader,
+    args: &ImportArgs,
+    duplicates: Duplicates,
+) -> Result<Receiver<Item>, Failure> {
     let (tell, told) = channel(AHEAD);
-    let items = wanted(changes, args);
+    let items = wanted(changes, args).filter(move |(number, _)| !duplicates.is_replaced(*number));
+    let target = args.copy_target().map(str::to_owned);
     spawn_reader(move || {
-        for item in items {
-            if tell.blocking_send(item).is_err() {
+        for (number, mut write) in items {
+            if let (Ok(write), Some(target)) = (&mut write, &target) {
+                write.keyspace.clone_from(target);
+            }
+            if tell.blocking_send((number, write)).is_err() {
                 return;
             }
         }
@@ -215,7 +239,12 @@ fn read_ahead(changes: ChangeReader, args: &ImportArgs) -> Result<Receiver<Item>
 }
 
 impl<'a> Import<'a> {
-    fn new(work: &'a KvContext<'a>, origin: Origin, args: &ImportArgs) -> Import<'a> {
+    fn new(
+        work: &'a KvContext<'a>,
+        origin: Origin,
+        args: &ImportArgs,
+        overwritten: u64,
+    ) -> Import<'a> {
         Import {
             work,
             origin,
@@ -229,7 +258,7 @@ impl<'a> Import<'a> {
             unfinished_bytes: 0,
             applied: 0,
             expired: 0,
-            overwrites: args.records().map(|_| Overwrites::default()),
+            overwritten,
             failed: Vec::new(),
             maybe: BTreeMap::new(),
             looked_at: 0,
@@ -257,9 +286,6 @@ impl<'a> Import<'a> {
         self.looked_at += 1;
         match write {
             Ok(write) => {
-                if let (Some(overwrites), Change::Put(_)) = (&mut self.overwrites, &write.change) {
-                    overwrites.record(number, &write.key);
-                }
                 self.unfinished_bytes += size(&write);
                 let row = self.order.take((number, write));
                 self.release(&row);
@@ -404,9 +430,7 @@ impl<'a> Import<'a> {
     /// Reports the number of applied writes, even after a failure.
     fn report(mut self) -> Result<Code, Failure> {
         let output = self.work.output;
-        let overwrites = self.overwrites.take().unwrap_or_default();
-        let mut warnings = self.origin.warnings.messages();
-        warnings.extend(overwrites.messages(self.origin.unit));
+        let warnings = self.origin.warnings.messages();
         for warning in &warnings {
             output.remark(&format!("warning: {warning}"));
         }
@@ -429,8 +453,12 @@ impl<'a> Import<'a> {
             json["expired"] = self.expired.into();
             text = format!("{text}, skipped {} that had expired", self.expired);
         }
-        if overwrites.count() > 0 {
-            json["overwritten"] = overwrites.count().into();
+        if self.overwritten > 0 {
+            json["overwritten"] = self.overwritten.into();
+            text = format!(
+                "{text}, skipped {} that a later record replaces",
+                self.overwritten
+            );
         }
         if !warnings.is_empty() {
             json["warnings"] = warnings.into();

@@ -20,9 +20,10 @@ pub(crate) struct ImportArgs {
     /// Character encoding of a file that is not UTF-8 or UTF-16, such as windows-1252, shift_jis or gbk
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
-    /// Keyspace to import all records into
-    #[arg(long, requires = "key")]
-    keyspace: Option<String>,
+    /// Keyspace to import into. Without --key, the file must be an export of one keyspace [default: the keyspace that each
+    /// line names]
+    #[arg(long)]
+    pub(crate) keyspace: Option<String>,
     /// Column or JSON field that contains the partition key. With this option, the file contains CSV, TSV or plain JSON
     /// records
     #[arg(long, value_name = "COLUMN", requires = "keyspace")]
@@ -44,6 +45,9 @@ pub(crate) struct ImportArgs {
     /// Column or JSON field that contains the element to add to a set
     #[arg(long, value_name = "COLUMN", requires = "key")]
     element: Option<String>,
+    /// If several records have the same key, import only the last one [default: reject the file]
+    #[arg(long, requires = "keyspace", conflicts_with_all = ["amount", "element"])]
+    pub(crate) last_wins: bool,
     /// CSV and TSV: cell separator, as one character or `tab` [default: comma, semicolon, tab or vertical bar, detected
     /// from the header]
     #[arg(long, value_name = "SIGN", requires = "key", value_parser = separator)]
@@ -55,6 +59,9 @@ pub(crate) struct ImportArgs {
     /// CSV and TSV: number of lines above the header [default: title lines are detected and skipped]
     #[arg(long, value_name = "N", requires = "key")]
     skip_lines: Option<u64>,
+    /// CSV and TSV: treatment of the last row [default: import it, but reject the file if it looks like a totals row]
+    #[arg(long, value_name = "HOW", requires = "key", value_enum)]
+    last_row: Option<LastRow>,
     /// CSV and TSV: interpretation of ambiguous numbers; keys are never converted
     #[arg(long, value_name = "HOW", requires = "key", value_enum)]
     cells: Option<Cells>,
@@ -71,6 +78,15 @@ pub(crate) enum Quotes {
     Csv,
     /// Quotes are ordinary characters, and each line is one row
     None,
+}
+
+/// The treatment of a table's last row.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LastRow {
+    /// The last row is a record
+    Import,
+    /// The last row is not a record, and is left out
+    Skip,
 }
 
 /// The number format of a table's cells.
@@ -96,11 +112,17 @@ pub(crate) struct RecordArgs {
     pub(crate) separator: Option<char>,
     pub(crate) quotes: Option<Quotes>,
     pub(crate) skip_lines: Option<u64>,
+    pub(crate) last_row: Option<LastRow>,
     pub(crate) cells: Option<Cells>,
     pub(crate) convert: Vec<String>,
 }
 
 impl ImportArgs {
+    /// The keyspace that replaces the keyspace of each line of an export.
+    pub(crate) fn copy_target(&self) -> Option<&str> {
+        self.keyspace.as_deref().filter(|_| self.key.is_none())
+    }
+
     /// Returns `None` if the file contains writes in the format of `hansa kv export` instead of plain records.
     pub(crate) fn records(&self) -> Option<RecordArgs> {
         Some(RecordArgs {
@@ -113,6 +135,7 @@ impl ImportArgs {
             separator: self.separator,
             quotes: self.quotes,
             skip_lines: self.skip_lines,
+            last_row: self.last_row,
             cells: self.cells,
             convert: self.convert.clone(),
         })

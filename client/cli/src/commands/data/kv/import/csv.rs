@@ -6,12 +6,14 @@
 //! 2. `rows.rs`: splits lines into rows and cells, with or without quoting.
 //! 3. `header.rs`: finds the header, the separator and the selected columns.
 //! 4. `cell.rs`: interprets numbers, whose spelling depends on the locale.
-//! 5. This file: builds a write from each row.
+//! 5. `totals.rs`: recognizes a totals row at the end.
+//! 6. This file: builds a write from each row.
 
 mod cell;
 mod header;
 mod lines;
 mod rows;
+mod totals;
 
 use std::collections::BTreeMap;
 
@@ -20,11 +22,15 @@ use hansa_client::{Bytes, Key};
 use self::header::{Columns, Header, RowAction};
 use self::lines::Lines;
 use self::rows::{Row, Rows};
-use super::args::{Cells, RecordArgs};
-use super::file::Item;
+use self::totals::Totals;
+use super::args::{Cells, LastRow, RecordArgs};
+use super::file::{Item, Parser};
 use super::text::{Text, without_zero_fraction};
 use super::warnings::{WarningKind, Warnings};
 use crate::commands::data::kv::line::{Change, Write};
+
+/// How many characters of a totals row an error shows.
+const SHOWN_CHARS_MAX: usize = 80;
 
 /// An iterator that converts the rows of a table to writes.
 pub(super) struct CsvReader {
@@ -34,7 +40,11 @@ pub(super) struct CsvReader {
     keyspace: String,
     cells: Option<Cells>,
     warnings: Warnings,
-    ended: bool,
+    last_row: Option<LastRow>,
+    totals: Totals,
+    /// The next row or syntax error. It is read early, to recognize the last row.
+    ahead: Option<Result<Row, (u64, String)>>,
+    is_stuck: bool,
 }
 
 impl CsvReader {
@@ -50,25 +60,26 @@ impl CsvReader {
         let mut lines = Lines::new(text);
         let (header, columns) = header::find(&mut lines, args, warnings)?;
         let (separator, width) = (header.separator, header.names.len());
-        let mut rows = Rows::new(lines, separator, width, args.quotes, warnings.clone());
+        let mut rows = Rows::new(lines, separator, width, args.quotes);
         rows.next()?;
-        Ok(CsvReader {
+        let mut reader = CsvReader {
+            totals: Totals::new(width, &columns),
             rows,
             header,
             columns,
             keyspace: args.keyspace.clone(),
             cells: args.cells,
             warnings: warnings.clone(),
-            ended: false,
-        })
+            last_row: args.last_row,
+            ahead: None,
+            is_stuck: false,
+        };
+        reader.ahead = reader.read_row().transpose();
+        Ok(reader)
     }
 
-    fn item(&mut self) -> Option<Item> {
-        loop {
-            let mut row = match self.rows.next() {
-                Ok(row) => row?,
-                Err((line, what)) => return Some((line, Err(what))),
-            };
+    fn read_row(&mut self) -> Result<Option<Row>, (u64, String)> {
+        while let Some(mut row) = self.rows.next()? {
             // Skip a row that equals the header, because concatenated files repeat their header.
             let texts = row.cells.iter().map(|cell| cell.text.trim());
             if texts.eq(&self.header.names) {
@@ -79,8 +90,27 @@ impl CsvReader {
                     cell.text = cell.text.trim_start_matches(' ').to_owned();
                 }
             }
-            return Some((row.line, self.write(&row)));
+            return Ok(Some(row));
         }
+        Ok(None)
+    }
+
+    /// Converts the last row, unless it appears to hold the totals of the other rows.
+    fn write_unless_totals(&self, row: &Row) -> Result<Write, String> {
+        if self.totals.is_totals_row(row) {
+            let texts: Vec<&str> = row.cells.iter().map(|cell| cell.text.as_str()).collect();
+            let text = texts.join(char::from(self.header.separator).to_string().as_str());
+            let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
+            return Err(format!(
+                "the last row, `{shown}`, looks like a totals row: use --last-row skip to leave it \
+                 out, or --last-row import if it is a record"
+            ));
+        }
+        let key = row.cells.get(self.columns.key);
+        self.write(row).map_err(|what| match key {
+            Some(key) if !key.is_blank() => what,
+            _ => format!("{what}; if this is a totals row, use --last-row skip"),
+        })
     }
 
     fn write(&self, row: &Row) -> Result<Write, String> {
@@ -183,11 +213,29 @@ impl Iterator for CsvReader {
     type Item = Item;
 
     fn next(&mut self) -> Option<Item> {
-        if self.ended {
-            return None;
-        }
-        let item = self.item();
-        self.ended = !matches!(item, Some((_, Ok(_))));
-        item
+        let row = match self.ahead.take()? {
+            Ok(row) => row,
+            Err((line, what)) => {
+                self.is_stuck = true;
+                return Some((line, Err(what)));
+            }
+        };
+        self.ahead = self.read_row().transpose();
+        let write = match (self.last_row, self.ahead.is_none()) {
+            (Some(LastRow::Skip), true) => return None,
+            (Some(_), _) => self.write(&row),
+            (None, true) => self.write_unless_totals(&row),
+            (None, false) => {
+                self.totals.add(&row);
+                self.write(&row)
+            }
+        };
+        Some((row.line, write))
+    }
+}
+
+impl Parser for CsvReader {
+    fn is_stuck(&self) -> bool {
+        self.is_stuck
     }
 }

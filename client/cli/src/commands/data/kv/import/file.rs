@@ -1,8 +1,7 @@
 //! The input file of `hansa kv import` and `hansa kv atomic`. Each *record* (a JSON object or a CSV row) describes one
 //! write.
 
-use std::fs::File;
-use std::io::{self, BufRead as _, Cursor, Read, stdin};
+use std::io::{self, BufRead as _, Cursor, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +11,7 @@ use encoding_rs::Encoding;
 use super::args::RecordArgs;
 use super::csv::CsvReader;
 use super::json::{BYTES_MAX, JsonReader};
+use super::source::Source;
 use super::text::{Text, text_of};
 use super::warnings::Warnings;
 use crate::commands::data::kv::line::Write;
@@ -27,6 +27,12 @@ pub(super) const TOO_LONG: &str =
 
 /// A record's line number (or its position in a JSON array), and the parsed write or the parse error.
 pub(crate) type Item = (u64, Result<Write, String>);
+
+/// An iterator over the records of one file format.
+pub(super) trait Parser: Iterator<Item = Item> + Send {
+    /// Whether the last item was an error after which the rest of the input cannot be read.
+    fn is_stuck(&self) -> bool;
+}
 
 /// The source of the writes.
 #[derive(Clone, Debug)]
@@ -58,24 +64,18 @@ pub(crate) fn open_text(
     path: &Path,
     encoding: Option<&'static Encoding>,
 ) -> Result<(Origin, Text), Failure> {
-    let (source, name, size): (Box<dyn Read + Send>, _, _) = match path.as_os_str() == "-" {
-        true => (Box::new(stdin()), "standard input".to_owned(), 0),
-        false => {
-            let name = path.display().to_string();
-            let file = File::open(path).and_then(|file| Ok((file.metadata()?.len(), file)));
-            let (size, file) =
-                file.map_err(|error| Failure::local(format!("cannot open {name}: {error}")))?;
-            (Box::new(file), name, size)
-        }
-    };
+    decode(Source::open(path)?, encoding)
+}
+
+fn decode(source: Source, encoding: Option<&'static Encoding>) -> Result<(Origin, Text), Failure> {
     let origin = Origin {
-        name,
+        name: source.name,
         unit: "line",
-        size,
+        size: source.size,
         warnings: Warnings::default(),
         taken: Arc::default(),
     };
-    let text = text_of(source, encoding, Arc::clone(&origin.taken))
+    let text = text_of(source.bytes, encoding, Arc::clone(&origin.taken))
         .map_err(|error| Failure::local(format!("{}: {error}", origin.name)))?;
     Ok((origin, text))
 }
@@ -83,7 +83,7 @@ pub(crate) fn open_text(
 /// An iterator over the writes of an input file.
 pub(crate) struct ChangeReader {
     pub(crate) origin: Origin,
-    items: Box<dyn Iterator<Item = Item> + Send>,
+    items: Box<dyn Parser>,
 }
 
 impl ChangeReader {
@@ -94,7 +94,16 @@ impl ChangeReader {
         encoding: Option<&'static Encoding>,
         records: Option<&RecordArgs>,
     ) -> Result<ChangeReader, Failure> {
-        let (mut origin, mut text) = open_text(path, encoding)?;
+        ChangeReader::of(Source::open(path)?, encoding, records)
+    }
+
+    /// Like [`ChangeReader::open`], for an open source.
+    pub(super) fn of(
+        source: Source,
+        encoding: Option<&'static Encoding>,
+        records: Option<&RecordArgs>,
+    ) -> Result<ChangeReader, Failure> {
+        let (mut origin, mut text) = decode(source, encoding)?;
         let failed = |error: io::Error| Failure::local(format!("{}: {error}", origin.name));
         let mut table = None;
         if let Some(args) = records {
@@ -104,15 +113,15 @@ impl ChangeReader {
             // override the detection and select the CSV parser.
             if !is_json || args.separator.is_some() || args.skip_lines.is_some() {
                 table = Some(args);
-            } else if args.quotes.is_some() || args.cells.is_some() {
+            } else if args.quotes.is_some() || args.cells.is_some() || args.last_row.is_some() {
                 return Err(Failure::local(format!(
-                    "{} contains JSON: remove --quotes, --cells and --convert, which apply only \
-                     to CSV and TSV",
+                    "{} contains JSON: remove --quotes, --cells, --convert and --last-row, which \
+                     apply only to CSV and TSV",
                     origin.name
                 )));
             }
         }
-        let items: Box<dyn Iterator<Item = Item> + Send> = match table {
+        let items: Box<dyn Parser> = match table {
             Some(args) => {
                 let rows = CsvReader::new(text, args, &origin.warnings);
                 Box::new(rows.map_err(|(line, what)| origin.wrong(line, &what))?)
@@ -124,6 +133,11 @@ impl ChangeReader {
             }
         };
         Ok(ChangeReader { origin, items })
+    }
+
+    /// See [`Parser::is_stuck`].
+    pub(super) fn is_stuck(&self) -> bool {
+        self.items.is_stuck()
     }
 }
 

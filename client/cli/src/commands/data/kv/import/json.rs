@@ -8,7 +8,7 @@ use std::io::{self, BufRead as _, Read as _};
 
 use self::record::Record;
 use super::args::RecordArgs;
-use super::file::{Item, TEXT_ADVICE, TOO_LONG};
+use super::file::{Item, Parser, TEXT_ADVICE, TOO_LONG};
 use super::text::Text;
 use crate::commands::data::kv::line::{Write, read};
 
@@ -233,6 +233,12 @@ impl Iterator for JsonReader {
         self.line += newlines(&object);
         let text = String::from_utf8(object).map_err(|_| TEXT_ADVICE.to_owned());
         Some((number, text.and_then(|text| self.write(&text, begins))))
+    }
+}
+
+impl Parser for JsonReader {
+    fn is_stuck(&self) -> bool {
+        self.form == JsonLayout::Ended
     }
 }
 

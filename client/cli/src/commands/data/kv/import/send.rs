@@ -64,7 +64,7 @@ pub(super) fn send(
     }
     let items = writes.iter().map(|(write, left)| item_of(write, *left));
     let (call, count) = (
-        call!(work, batch_write(&writes[0].0.keyspace, items)),
+        call!(work, batch_write(&writes[0].0.keyspace, items)).allow_failures(),
         writes.len(),
     );
     Box::pin(async move {

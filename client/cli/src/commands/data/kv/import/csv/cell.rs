@@ -15,6 +15,9 @@ const ERRORS: [&str; 8] = [
     "#DIV/0!", "#N/A", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!", "#SPILL!",
 ];
 
+/// The signs that spreadsheets add to a formatted number.
+const UNITS: [char; 5] = ['$', '\u{20ac}', '\u{a3}', '\u{a5}', '%'];
+
 /// How to import a rejected cell anyway.
 const UNCHANGED: &str = "import it unchanged: use --cells text, or use --convert to name only the columns that \
      --cells should convert";
@@ -31,6 +34,16 @@ impl Cell {
     /// Whether the cell is empty or contains only whitespace.
     pub(super) fn is_blank(&self) -> bool {
         self.text.trim().is_empty()
+    }
+
+    /// Returns the cell's approximate number if it is read with a decimal point, and if it is read with a decimal comma.
+    pub(super) fn numbers(&self) -> [Option<f64>; 2] {
+        if !self.text.bytes().any(|it| it.is_ascii_digit()) {
+            return [None; 2];
+        }
+        let text = self.text.replace(UNITS, "");
+        let text = text.trim();
+        [with_point(text), with_comma(text)].map(|it| it?.parse().ok())
     }
 
     /// Returns the text of a set element, which is never converted.

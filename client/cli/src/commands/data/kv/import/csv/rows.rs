@@ -3,7 +3,8 @@
 //! There are two standards. In CSV (RFC 4180), double quotes enclose a cell that contains a separator, a line break or a
 //! quote. In TSV (the IANA type `text/tab-separated-values`), each line is a row and a quote is an ordinary character.
 //! Spreadsheets apply the CSV rules to tab-separated files too. Without `--quotes`, the first row that contains a quote
-//! therefore decides how a tab-separated file is read, and a later row that contradicts it is an error.
+//! therefore decides how a tab-separated file is read, and a later row that contradicts it is an error. A row that is
+//! plausible under both standards, with different contents, is an error too.
 
 use std::mem::take;
 
@@ -12,10 +13,12 @@ use super::lines::Lines;
 use crate::commands::data::kv::import::args::Quotes;
 use crate::commands::data::kv::import::file::{TEXT_ADVICE, TOO_LONG};
 use crate::commands::data::kv::import::json::BYTES_MAX;
-use crate::commands::data::kv::import::warnings::{WarningKind, Warnings};
 
 const QUOTING_ADVICE: &str = "enclose the whole cell in double quotes and double each quote inside it, or use --quotes none if \
      the file does not use quoting";
+
+const AMBIGUOUS_QUOTES: &str = "a cell is in double quotes: use --quotes csv to remove them, as for a file from a spreadsheet, or \
+     --quotes none if they are part of the text, as in a database dump";
 
 /// One row of the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -149,29 +152,23 @@ pub(super) struct Rows {
     separator: u8,
     /// The number of cells in the header.
     width: usize,
+    header_line: u64,
     quoting: Quoting,
-    warnings: Warnings,
 }
 
 impl Rows {
-    pub(super) fn new(
-        lines: Lines,
-        separator: u8,
-        width: usize,
-        quotes: Option<Quotes>,
-        warnings: Warnings,
-    ) -> Rows {
+    pub(super) fn new(lines: Lines, separator: u8, width: usize, quotes: Option<Quotes>) -> Rows {
         let quoting = match quotes {
             Some(quotes) => Quoting::Given(quotes),
             None if separator == b'\t' => Quoting::Unknown,
             None => Quoting::Standard,
         };
         Rows {
+            header_line: lines.number(),
             lines,
             separator,
             width,
             quoting,
-            warnings,
         }
     }
 
@@ -213,14 +210,13 @@ impl Rows {
             }
             Quoting::Standard => {
                 let row = self.parse(0, Quotes::Csv)?;
-                if let Some(row) = row.as_ref().filter(|row| self.may_hide_rows(row)) {
+                if let Some(row) = row.as_ref().filter(|row| self.splits_into_rows(row)) {
                     let (first, last) = (row.line, row.line + row.line_count as u64 - 1);
-                    self.warnings.add_once(WarningKind::JoinedLines, || {
-                        format!(
-                            "lines {first} to {last} were read as one row because of their quotes; \
-                             if they are separate rows, import the file with --quotes none"
-                        )
-                    });
+                    return Err(format!(
+                        "quotes join lines {first} to {last} into one row, but each line is also a \
+                         complete row: use --quotes csv if they are one row, or --quotes none if \
+                         they are separate rows"
+                    ));
                 }
                 Ok(row)
             }
@@ -254,15 +250,13 @@ impl Rows {
                 Ok(Some(literal))
             }
             (Some(row), Quoting::Unknown) => {
-                self.quoting = Quoting::Inferred(Quotes::Csv, line);
-                if is_literal_valid && row.line_count == 1 {
-                    self.warnings.add_once(WarningKind::RemovedQuotes, || {
-                        format!(
-                            "the quotes around cells were removed, first in line {line}; if they \
-                             are part of the text, import the file with --quotes none"
-                        )
-                    });
+                // Only a program that uses CSV quoting doubles a quote, or quotes the names of the columns.
+                let has_doubled_quote = row.cells.iter().any(|cell| cell.text.contains('"'));
+                let is_certain = has_doubled_quote || line == self.header_line;
+                if is_literal_valid && row.line_count == 1 && !is_certain {
+                    return Err(AMBIGUOUS_QUOTES.to_owned());
                 }
+                self.quoting = Quoting::Inferred(Quotes::Csv, line);
                 Ok(Some(row))
             }
             (row, _) => Ok(row),
@@ -279,6 +273,17 @@ impl Rows {
         };
         width > 1 && row.line_count > 1 && is_complete(0) && (1..row.line_count).any(is_complete)
     }
+
+    /// Whether the lines of `row` are several valid rows when quotes are read as ordinary characters.
+    fn splits_into_rows(&mut self, row: &Row) -> bool {
+        let width = self.width;
+        let is_valid = |it: &Row| it.has_width(width) || it.cells.iter().all(Cell::is_blank);
+        self.may_hide_rows(row)
+            && (1..row.line_count).all(|offset| {
+                let literal = self.parse(offset, Quotes::None);
+                matches!(literal, Ok(Some(literal)) if is_valid(&literal))
+            })
+    }
 }
 
 #[cfg(test)]
@@ -290,25 +295,24 @@ mod tests {
     /// The line of a row, and its cells joined with `|`.
     type Parsed = (u64, String);
 
-    /// Parses rows of two cells, and returns them with the warnings.
+    /// Parses rows of two cells.
     fn parse(
         text: &str,
         separator: u8,
         quotes: Option<Quotes>,
-    ) -> Result<(Vec<Parsed>, String), (u64, String)> {
+    ) -> Result<Vec<Parsed>, (u64, String)> {
         let lines = Lines::new(Box::new(Cursor::new(text.as_bytes().to_vec())));
-        let warnings = Warnings::default();
-        let mut rows = Rows::new(lines, separator, 2, quotes, warnings.clone());
+        let mut rows = Rows::new(lines, separator, 2, quotes);
         let mut all = Vec::new();
         while let Some(row) = rows.next()? {
             let texts: Vec<String> = row.cells.into_iter().map(|cell| cell.text).collect();
             all.push((row.line, texts.join("|")));
         }
-        Ok((all, warnings.messages().concat()))
+        Ok(all)
     }
 
     fn cells(text: &str, separator: u8, quotes: Option<Quotes>) -> Vec<String> {
-        let (rows, _) = parse(text, separator, quotes).unwrap();
+        let rows = parse(text, separator, quotes).unwrap();
         rows.into_iter().map(|(_, cells)| cells).collect()
     }
 
@@ -321,7 +325,7 @@ mod tests {
                 (3, format!("1|x{end}y")),
                 (6, "2|say \"hi\"".to_owned()),
             ];
-            let expected = Ok((rows, String::new()));
+            let expected = Ok(rows);
             let text = text.replace('\n', end);
             assert_eq!(parse(&text, b',', None), expected, "{end:?}");
             assert_eq!(parse(&(text + end + end), b',', None), expected, "{end:?}");
@@ -351,12 +355,13 @@ mod tests {
     }
 
     #[test]
-    fn csv_warns_when_quotes_join_complete_rows() {
+    fn csv_needs_the_option_if_quotes_join_complete_rows() {
         let text = "1,\"Big sale\n2,Tea\n3,Screen 12\"\n";
-        let (rows, warning) = parse(text, b',', None).unwrap();
-        assert_eq!(rows.len(), 1);
-        assert!(warning.contains("lines 1 to 3"), "{warning}");
-        assert_eq!(parse(text, b',', Some(Quotes::Csv)).unwrap().1, "");
+        let (_, error) = parse(text, b',', None).unwrap_err();
+        assert!(error.contains("lines 1 to 3"), "{error}");
+        let letter = "1,\"Dear Ada\nyes, gladly\nBert\"\n";
+        assert_eq!(cells(letter, b',', None).len(), 1);
+        assert_eq!(cells(text, b',', Some(Quotes::Csv)).len(), 1);
         assert_eq!(cells(text, b',', Some(Quotes::None)).len(), 3);
     }
 
@@ -380,17 +385,17 @@ mod tests {
     #[test]
     fn tsv_from_a_spreadsheet_is_parsed_with_csv_quoting() {
         let text = "1\t\"x\ny\"\n\"2\t3\"\tz\n4\t\"12\"\"\"\n";
-        let (rows, warning) = parse(text, b'\t', None).unwrap();
-        let rows: Vec<String> = rows.into_iter().map(|(_, cells)| cells).collect();
-        assert_eq!(rows, ["1|x\ny", "2\t3|z", "4|12\""]);
-        assert_eq!(warning, "");
+        assert_eq!(cells(text, b'\t', None), ["1|x\ny", "2\t3|z", "4|12\""]);
     }
 
     #[test]
-    fn tsv_with_ambiguous_quotes_warns_or_needs_the_option() {
-        let (rows, warning) = parse("1\t\"Hamlet\"\n", b'\t', None).unwrap();
-        assert_eq!(rows[0].1, "1|Hamlet");
-        assert!(warning.contains("--quotes none"), "{warning}");
+    fn tsv_with_ambiguous_quotes_needs_the_option() {
+        let text = "id\tv\n1\t\"Hamlet\"\n";
+        let (line, error) = parse(text, b'\t', None).unwrap_err();
+        assert!(line == 2 && error.contains("--quotes none"), "{error}");
+        assert_eq!(cells(text, b'\t', Some(Quotes::Csv))[1], "1|Hamlet");
+        let quoted_header = text.replace("id", "\"id\"");
+        assert_eq!(cells(&quoted_header, b'\t', None)[1], "1|Hamlet");
 
         let mixed = "1\t\"Hamlet\"\n2\t\"Big sale\n3\tScreen 12\"\n";
         let (line, error) = parse(mixed, b'\t', None).unwrap_err();
