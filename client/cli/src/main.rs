@@ -53,7 +53,7 @@ use crate::args::{Cli, Command};
 use crate::commands::cluster::{admin, keyspace, node, region, repair, site, topology};
 use crate::commands::data::backup::args::BackupCommand;
 use crate::commands::data::changes::{ChangesArgs, StreamOptions, WatchArgs};
-use crate::commands::data::dynamodb::DynamodbCommand;
+use crate::commands::data::dynamodb::{DynamodbCommand, ImportArgs};
 use crate::commands::data::kv::args::KvOptions;
 use crate::commands::data::{audience, backup, changes, conflicts, consumer, dynamodb, index, kv};
 use crate::commands::local::{config, demo, dev, probe, salvage, serve, wan};
@@ -121,7 +121,7 @@ async fn run(mut cli: Cli) -> Result<Code, Failure> {
         ..
     })
     | Command::Dynamodb(ClusterCommandArgs {
-        command: DynamodbCommand::Import { region, .. },
+        command: DynamodbCommand::Import(ImportArgs { region, .. }),
         ..
     }) = &mut cli.command
     {

@@ -52,8 +52,8 @@ class Table:
         self.client = client
         self.name = create_table(client, **settings)
 
-    def load(self, export, *options):
-        done = self.cluster.run("dynamodb", "import", self.name, export, "--output", "json", *options)
+    def load(self, export, *options, code=0):
+        done = self.cluster.run("dynamodb", "import", self.name, export, "--output", "json", *options, code=code)
         return json.loads(done.stdout)
 
     def items(self):
@@ -75,15 +75,36 @@ def target(cluster, eu):
     return Table(cluster, eu)
 
 
-def test_import_keeps_existing_items_and_counts_those_that_differ(cluster, target, tmp_path):
+def test_import_keeps_existing_items_and_counts_those_that_differ(target, tmp_path):
     monday = [account(1), account(2), account(3)]
     target.load(full(tmp_path, monday))
     friday = full(tmp_path, [account(1, 5), account(2), account(4)], FRIDAY)
     counts = {"imported": 1, "kept": 2, "deleted": 0, "differing": 1, "extra": 1, "resumed": 0}
-    assert target.load(friday) == counts | {"export_time": FRIDAY}
+    target.rejects(friday, "1 item(s) that the export lacks")
+    assert target.load(friday, "--keep-existing") == counts | {"export_time": FRIDAY}
     assert target.items() == [*monday, account(4)]
-    done = cluster.run("dynamodb", "import", target.name, friday)
-    assert "warning: 2 items of the table differ" in done.stderr and FRIDAY in done.stdout
+
+
+def test_import_fails_if_it_leaves_out_items_that_differ(cluster, target, tmp_path):
+    target.load(full(tmp_path, [account(1)]))
+    friday = full(tmp_path, [account(1, 5), account(2)], FRIDAY)
+    done = cluster.run("dynamodb", "import", target.name, friday, code=6)
+    assert "1 item(s) of the export were not imported" in done.stderr and FRIDAY in done.stdout
+    assert target.items() == [account(1), account(2)]
+
+
+def test_import_rejects_a_download_that_lacks_the_manifests(target, tmp_path):
+    export = full(tmp_path, [account(1)])
+    for manifest in list(export.glob("manifest-*")):
+        manifest.unlink()
+    target.rejects(export, "--without-manifests")
+    assert target.load(export, "--without-manifests")["imported"] == 1
+    target.rejects(incremental(tmp_path, [(None, account(2))]), "did not state its time")
+
+
+def test_mirror_rejects_an_older_export(target, tmp_path):
+    target.load(full(tmp_path, [account(1, 5)], FRIDAY))
+    target.rejects(full(tmp_path, [account(1)]), "is older", "--mirror")
 
 
 def test_import_fills_the_gaps_of_an_earlier_import(eu, target, tmp_path):
@@ -164,7 +185,7 @@ def test_mirror_changes_nothing_for_an_export_of_another_table(eu, target, tmp_p
 
     target.load(full(tmp_path, [account(1)]))
     other = full(tmp_path, [account(2)], tableId="2")
-    target.load(other)
+    target.load(other, "--keep-existing")
     target.rejects(other, "the ID 2", "--mirror")
 
 
@@ -195,7 +216,7 @@ def test_incremental_export_must_continue_the_last_import(target, tmp_path):
     target.load(second)
     target.rejects(first, f"matches the export of {WEDNESDAY}")
 
-    target.load(full(tmp_path, [account(1, 5)]))
+    target.load(full(tmp_path, [account(1, 5)]), code=6)
     target.rejects(first, "not known to match")
     target.load(monday, "--mirror")
     target.empty()

@@ -49,25 +49,38 @@ Examples:
     Init(InitArgs),
     /// Load a full or incremental export in DynamoDB's JSON format into an existing table
     #[command(after_help = "\
-Create the table first, without a stream. A full export keeps existing items unless you add --mirror. An incremental \
-export replaces and deletes the items that it lists, and must start where the previous export ends. After an \
-interruption, run the same command again.
+Create the table first, without a stream. After an interruption, run the same command again.
+
+If the table has other items than a full export, choose --mirror or --keep-existing. Without them, the command changes no \
+existing item. It exits with code 2 before it writes if the table has keys that the export lacks, and with code 6 after \
+it has imported the other items if some values differ.
+
+An incremental export replaces and deletes the items that it lists, and must start where the previous export ends.
 
 Examples:
   hansa dynamodb import Orders export/
   hansa dynamodb import Orders newer-export/ --mirror")]
-    Import {
-        /// Name of the table
-        table: String,
-        /// Directory that contains manifest-files.json and data/, or AWSDynamoDB/ with one export
-        directory: PathBuf,
-        /// Make the table equal to a full export: replace the items that differ, and delete those that the export lacks
-        #[arg(long)]
-        mirror: bool,
-        /// Home region of the client; its endpoints are tried first. The items of a regional table are written in this region
-        #[arg(long, value_parser = word, env = "HANSA_REGION")]
-        region: Option<String>,
-    },
+    Import(ImportArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// Name of the table
+    table: String,
+    /// Directory that contains manifest-files.json and data/, or AWSDynamoDB/ with one export
+    directory: PathBuf,
+    /// Make the table equal to a full export: replace the items that differ, and delete those that the export lacks
+    #[arg(long)]
+    mirror: bool,
+    /// Add only the items whose keys the table lacks, and accept that its other items differ from the export
+    #[arg(long, conflicts_with = "mirror")]
+    keep_existing: bool,
+    /// Import the data files of a directory that lacks the manifests, although missing files cannot be detected
+    #[arg(long, conflicts_with = "mirror")]
+    without_manifests: bool,
+    /// Home region of the client; its endpoints are tried first. The items of a regional table are written in this region
+    #[arg(long, value_parser = word, env = "HANSA_REGION")]
+    pub(crate) region: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -113,15 +126,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<DynamodbCommand>) -> Result<Co
     let output = Output::new(args.printing.format);
     match &args.command {
         DynamodbCommand::Init(options) => init(&args.reach, options, output).await,
-        DynamodbCommand::Import {
-            table,
-            directory,
-            mirror,
-            region,
-        } => {
-            let region = region.as_deref();
-            import::run(&args.reach, region, table, directory, *mirror, output).await
-        }
+        DynamodbCommand::Import(options) => import::run(&args.reach, options, output).await,
     }
 }
 

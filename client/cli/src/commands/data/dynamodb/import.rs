@@ -8,7 +8,6 @@
 //! No progress is stored. Every run compares every item, so a repeated run completes an interrupted one.
 
 use std::io::{self, IsTerminal as _};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +15,7 @@ use hansa_client::{Applied, Error};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use super::ImportArgs;
 use super::batches::Batches;
 use super::export::Export;
 use super::key_set::KeySet;
@@ -37,6 +37,9 @@ const CHECK_DEFINITION_EVERY: Duration = Duration::from_secs(2);
 /// How often the progress is printed if standard error is not a terminal.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
+/// The next step if the table has other items than the export.
+const RESOLVE: &str = "add --mirror to make the table equal to the export, or --keep-existing to keep the table's items";
+
 /// The numbers of a table's items whose keys are in the export, and of the others.
 #[derive(Clone, Copy, Default)]
 struct Survey {
@@ -48,6 +51,8 @@ struct Import {
     export: Arc<Export>,
     table: Arc<Table>,
     mirror: bool,
+    /// Whether the user accepts that the table keeps items that differ from the export.
+    keeps_existing: bool,
     running: JoinSet<Result<Counts, Error>>,
     counts: Counts,
     /// The extra items that the table keeps. `None` if they were not counted.
@@ -61,28 +66,30 @@ struct Import {
 
 pub(super) async fn run(
     reach: &ConnectionOptions,
-    region: Option<&str>,
-    table: &str,
-    directory: &Path,
-    mirror: bool,
+    args: &ImportArgs,
     output: Output,
 ) -> Result<Code, Failure> {
-    let export = Export::open(directory).map_err(|it| Failure::local(format!("{it:#}")))?;
-    if !export.is_complete {
-        let problem =
-            "a manifest or its item count is missing, so missing files cannot be detected";
-        if mirror || export.is_incremental() {
-            return Err(Failure::local(format!(
-                "{problem}; download the whole export"
-            )));
-        }
-        output.remark(&format!("warning: {problem}"));
+    let export = Export::open(&args.directory).map_err(|it| Failure::local(format!("{it:#}")))?;
+    if !export.is_complete && (!args.without_manifests || export.is_incremental()) {
+        let alternative = match args.mirror || export.is_incremental() {
+            true => "",
+            false => ", or add --without-manifests to import the files that are present",
+        };
+        return Err(Failure::local(format!(
+            "a manifest or its item count is missing, so missing files cannot be detected; download the whole export{alternative}"
+        )));
     }
-    let client = client_in(reach, region, false).await?;
+    if args.keep_existing && export.is_incremental() {
+        return Err(Failure::local(
+            "an incremental export replaces and deletes the items that it lists; remove --keep-existing",
+        ));
+    }
+    let client = client_in(reach, args.region.as_deref(), false).await?;
     let mut import = Import {
         export: Arc::new(export),
-        table: Arc::new(Table::open(client, table).await?),
-        mirror,
+        table: Arc::new(Table::open(client, &args.table).await?),
+        mirror: args.mirror,
+        keeps_existing: args.keep_existing,
         running: JoinSet::new(),
         counts: Counts::default(),
         extra: None,
@@ -99,7 +106,7 @@ pub(super) async fn run(
     };
     import.reset_bar();
     let failure = match result {
-        Some(Ok(())) => return code_after_printing(import.print_result(), Code::Ok),
+        Some(Ok(())) => return import.print_result(),
         Some(Err(Failure::Call(error, _))) => Failure::Call(error, TABLE_IMPORT.to_owned()),
         Some(Err(failure)) => failure,
         None if import.has_written => Failure::Interrupted(Applied::Maybe, TABLE_IMPORT),
@@ -151,23 +158,27 @@ impl Import {
 
     async fn import_full(&mut self, last: LastImport, keys: &KeySet) -> Result<(), Failure> {
         let survey = match self.survey(keys).await {
-            Err(Failure::Call(error, _)) if !self.mirror && error.reason() == "ACCESS_DENIED" => {
-                self.output.remark(
-                    "warning: items that the export lacks cannot be counted without the permission `scan`",
-                );
+            // Without the permission `scan`, the extra items cannot be counted, but the user has accepted them.
+            Err(Failure::Call(error, _))
+                if self.keeps_existing && error.reason() == "ACCESS_DENIED" =>
+            {
                 None
             }
             survey => Some(survey?),
         };
+        let extra = survey.map_or(0, |it| it.extra);
+        if extra > 0 && !self.mirror && !self.keeps_existing {
+            return Err(Failure::local(format!(
+                "table {:?} has {extra} item(s) that the export lacks, so nothing was imported; {RESOLVE}",
+                self.table.name
+            )));
+        }
         let was_empty = survey.is_some_and(|it| it.shared + it.extra == 0);
         let must_mirror = self.mirror && !was_empty;
         if must_mirror {
             let shares_a_key = survey.is_some_and(|it| it.shared > 0);
             let checked = last.check_mirror(&self.export, &self.table.name, shares_a_key);
             checked.map_err(Failure::local)?;
-            if let Some(warning) = last.warning_if_older(&self.export.origin) {
-                self.output.remark(&warning);
-            }
         }
         let mut record = LastImport {
             origin: self.export.origin.clone(),
@@ -194,11 +205,6 @@ impl Import {
         let had_items = self.has_items().await?;
         let checked = last.check_incremental(&origin, had_items);
         checked.map_err(Failure::local)?;
-        if last.origin.time.is_none() {
-            self.output.remark(
-                "warning: the previous export did not state its time, so a gap before this export cannot be detected",
-            );
-        }
         let record = LastImport {
             origin,
             is_matched: false,
@@ -325,16 +331,10 @@ impl Import {
         )
     }
 
-    fn print_result(&self) -> Result<(), Failure> {
+    /// Prints the result, and returns the exit code.
+    fn print_result(&self) -> Result<Code, Failure> {
         let (counts, time) = (&self.counts, &self.export.origin.time);
-        let (differing, extra) = (counts.differing, self.extra.unwrap_or(0));
-        if differing + extra > 0 {
-            self.output.remark(&format!(
-                "warning: {} items of the table differ from the export: {differing} with other values, and {extra} that the export \
-                 lacks; to replace and delete them, run the command again with --mirror",
-                differing + extra
-            ));
-        }
+        let differing = counts.differing;
         let mut text = self.summary() + "\n";
         if let Some(time) = time {
             text += &format!("export time: {time}\n");
@@ -348,6 +348,13 @@ impl Import {
             "export_time": time,
             "resumed": 0,
         });
-        self.output.either(&json, &text)
+        let printed = self.output.either(&json, &text);
+        if differing == 0 || self.keeps_existing {
+            return code_after_printing(printed, Code::Ok);
+        }
+        self.output.remark(&format!(
+            "{differing} item(s) of the export were not imported, because the table has other values for their keys; {RESOLVE}"
+        ));
+        code_after_printing(printed, Code::Applied)
     }
 }

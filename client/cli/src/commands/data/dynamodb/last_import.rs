@@ -48,7 +48,9 @@ impl LastImport {
         table: &str,
         shares_a_key: bool,
     ) -> Result<(), String> {
-        if self.check_table_id(&export.origin)? {
+        let is_same_table = self.check_table_id(&export.origin)?;
+        self.check_not_older(&export.origin)?;
+        if is_same_table {
             return Ok(());
         }
         match export.table_name.as_deref() {
@@ -62,15 +64,15 @@ impl LastImport {
         }
     }
 
-    /// Returns a warning if the export would set the table back to before the last import.
-    pub(super) fn warning_if_older(&self, export: &Origin) -> Option<String> {
-        let (last, new) = (self.origin.time.as_deref()?, export.time.as_deref()?);
-        (shortest(new) < shortest(last)).then(|| {
-            format!(
-                "warning: the export of {new} is older than the last imported export of {last}, so --mirror sets the table back; \
-                 to undo this, import the newer export again"
-            )
-        })
+    /// Fails if the export would set the table back to before the last import.
+    fn check_not_older(&self, export: &Origin) -> Result<(), String> {
+        match (&self.origin.time, &export.time) {
+            (Some(last), Some(new)) if shortest(new) < shortest(last) => Err(format!(
+                "the export of {new} is older than the last imported export of {last}, so --mirror would undo the later changes; \
+                 {REPLACE}"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that an incremental export repeats or continues the last import. `has_items` describes the table now.
@@ -94,6 +96,9 @@ impl LastImport {
             )),
             _ if !self.is_matched => Err(format!(
                 "the export is incremental, but the table is not known to match an earlier export; {START_OVER}"
+            )),
+            (_, None, _) => Err(format!(
+                "the last imported export did not state its time, so changes before this export could be missing; {START_OVER}"
             )),
             (_, Some(time), Some(from))
                 if shortest(from) != shortest(time)
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_older_export_causes_a_warning() {
+    fn mirror_rejects_only_an_older_export() {
         let last = after(period(None, "10:00:00.620"), true);
         for (time, is_older) in [
             ("09:59:59.999", true),
@@ -156,9 +161,16 @@ mod tests {
             ("10:00:00.62", false),
             ("10:00:01", false),
         ] {
-            let warning = last.warning_if_older(&period(None, time));
-            assert_eq!(warning.is_some(), is_older, "{time}");
+            let checked = last.check_not_older(&period(None, time));
+            assert_eq!(checked.is_err(), is_older, "{time}");
         }
+    }
+
+    #[test]
+    fn incremental_export_cannot_follow_an_export_without_a_time() {
+        let export = period(Some("10:00:00"), "11:00:00");
+        let checked = after(Origin::default(), true).check_incremental(&export, true);
+        assert!(checked.unwrap_err().contains("did not state its time"));
     }
 
     #[test]

@@ -253,7 +253,10 @@ impl Table {
 
     async fn write(&self, writes: &[(Change, Stored)]) -> Vec<Result<(), Error>> {
         let items: Vec<_> = writes.iter().map(|it| it.0.to_item(&it.1)).collect();
-        let call = self.client.batch_write(self.keyspace(), items);
+        let call = self
+            .client
+            .batch_write(self.keyspace(), items)
+            .allow_failures();
         match call.level(self.level()).deadline(CALL_WITHIN).await {
             Ok(batch) => batch.results.into_iter().map(|it| it.map(drop)).collect(),
             Err(error) => vec![Err(error); writes.len()],
