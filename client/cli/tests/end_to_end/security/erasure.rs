@@ -121,6 +121,7 @@ fn an_isolated_home_region_serves_the_subjects_that_it_knows() {
     bank.ok("kv put patients ada Oslo @de");
     bank.ends("kv put patients eve Oslo @de", 3, "KEY_UNREACHABLE");
     bank.ends("erase people ada", 3, "run the command again");
+    bank.ends("conflicts list patients @de", 1, "no response from");
     bank.kill(DE);
     bank.start(FR);
     bank.until("kv put patients ada Rome @fr", 0, "");

@@ -37,7 +37,11 @@ fn commands_show_projections_and_withheld_values() {
         );
     }
 
-    let export = bank.ok("kv export letters --fields town @de");
+    let export = bank.ends(
+        "kv export letters --fields town @de",
+        1,
+        "1 value(s) are withheld",
+    );
     let lines: Vec<&str> = export.lines().filter(|it| it.starts_with('{')).collect();
     assert_eq!(lines.len(), 2, "{export}");
     for (line, problem) in lines.into_iter().zip(["other fields", "was withheld"]) {

@@ -67,7 +67,7 @@ index is still checking its rows or has duplicates. A ready index with duplicate
 belong to no row. Queries skip them, so they are not a failure.
 
 Rows that are not valid JSON or have a field of another type are counted, and some of their keys are shown if you may \
-read them. They are a failure only if the index has --require-json or --require-types, respectively.
+read them. They are a failure too, because queries omit them.
 
 Example:
   hansa index verify orders by-status")]

@@ -166,14 +166,14 @@ fn found_duplicates(nodes: &[IndexVerification]) -> u64 {
     nodes.iter().map(|it| it.duplicates).sum()
 }
 
-/// The reasons why the rows violate a unique index. The listing may not show yet that the verification has started a check.
+/// The duplicates in a unique index, and the rows that queries omit. The listing may not show yet that the verification has started a
+/// check.
 fn violations(index: &IndexInfo, nodes: &[IndexVerification]) -> Vec<String> {
     let found = duplicates_problem(index, "this verification", found_duplicates(nodes));
     let found = found.or_else(|| outdated_check(index, nodes));
     let mut all = Vec::from_iter(found.or_else(|| uniqueness_problem(index)));
     let omitted = OmittedRows::of(nodes);
-    let forbidden = omitted.iter().filter(|it| it.is_rejected_by(index));
-    all.extend(forbidden.filter_map(|it| it.problem(index)));
+    all.extend(omitted.iter().filter_map(|it| it.problem(index)));
     all
 }
 
@@ -242,16 +242,7 @@ pub(super) fn verification(
         ];
         output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
     };
-    for rows in &omitted {
-        let lenient = index.filter(|it| !rows.is_rejected_by(it));
-        if let Some(problem) = lenient.and_then(|it| rows.problem(it)) {
-            output.remark(&format!("warning: {problem}"));
-        }
-    }
     let (remark, code) = match problems.is_empty() {
-        true if omitted.iter().any(|it| it.count > 0) => {
-            ("every node has indexed the other rows".to_owned(), Code::Ok)
-        }
         true => ("the index is complete on every node".to_owned(), Code::Ok),
         false => (problems.join("\n"), Code::No),
     };
@@ -279,8 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn verification_fails_for_duplicates_of_a_ready_index_and_for_required_json() {
-        let mut index = IndexInfo {
+    fn verification_fails_for_duplicates_of_a_ready_index_and_for_omitted_rows() {
+        let index = IndexInfo {
             ready: true,
             ..IndexInfo::default()
         };
@@ -290,9 +281,8 @@ mod tests {
             invalid_json_sorts: vec!["7".into()],
             ..IndexVerification::default()
         }];
-        assert!(violations(&index, &nodes).is_empty());
+        assert_eq!(violations(&index, &nodes).len(), 1);
         nodes[0].duplicates = 3;
-        index.spec.get_or_insert_default().require_json = true;
         let found = violations(&index, &nodes);
         assert!(found[0].contains("found 3 duplicates"), "{found:?}");
         assert!(found[1].starts_with("2 rows are not valid JSON"));

@@ -62,11 +62,12 @@ pub(super) async fn run(
         }
     }
     drop(bar);
-    if withheld > 0 {
-        work.output.remark(&format!(
-            "warning: {withheld} value(s) are withheld, because the export is limited to some \
-             fields and they are not JSON objects"
-        ));
+    if withheld == 0 {
+        return Ok(Code::Ok);
     }
-    Ok(Code::Ok)
+    work.output.remark(&format!(
+        "the export is incomplete: {withheld} value(s) are withheld, because the export is limited to some fields and they are \
+         not JSON objects; to get them, omit --fields, and use a grant that covers all fields"
+    ));
+    Ok(Code::No)
 }
