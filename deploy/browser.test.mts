@@ -17,6 +17,8 @@ const [binary, executablePath, docs, screenshot] = process.argv.slice(2);
 const TIMEOUT_MS = 60_000;
 const TYPES = ["set", "register", "counter", "quota", "distinct", "multi", "map", "bundle"];
 const MARKUP = `<img src=x onerror="alert(1)"> & <b>#/%`;
+/** The level at which `atomic` works in every type of keyspace. */
+const SESSION = { level: "session" };
 
 const folder = mkdtempSync(join(tmpdir(), "hansa-browser-"));
 const running = new Set<ChildProcess>();
@@ -180,10 +182,10 @@ async function browsesEveryType(page: Page): Promise<void> {
 async function browsesKeysAndRanges(page: Page): Promise<void> {
   const day = (at: number): string => `day-${String(at).padStart(3, "0")}`;
   const days = (length: number, first = 0): object[] => Array.from({ length }, (_, at) => ({ sort: day(first + at), put: `v${first + at}` }));
-  await call(a, "kv/atomic", { keyspace: "register", key: "orders", changes: days(100) });
-  await call(a, "kv/atomic", { keyspace: "register", key: "orders", changes: days(20, 100) });
+  await call(a, "kv/atomic", { keyspace: "register", key: "orders", changes: days(100), options: SESSION });
+  await call(a, "kv/atomic", { keyspace: "register", key: "orders", changes: days(20, 100), options: SESSION });
   await call(a, "kv/put", { keyspace: "register", key: { base64: "//8=" }, value: { base64: "/w==" } });
-  await call(a, "kv/atomic", { keyspace: "set", key: "cart", changes: ["AMBER", "SALT", "TEA"].map((add) => ({ add })) });
+  await call(a, "kv/atomic", { keyspace: "set", key: "cart", changes: ["AMBER", "SALT", "TEA"].map((add) => ({ add })), options: SESSION });
 
   // A list has the keyspace's level unless the user chooses another.
   const keyScan = page.waitForResponse((it) => it.url().endsWith("/kv/scan") && it.request().postDataJSON().keyspace === "register");
@@ -229,7 +231,7 @@ async function managesAnIndex(page: Page): Promise<void> {
   // A double cannot tell these numbers apart.
   const value = (at: number): string => `{"<b>status":${JSON.stringify(at === 3 ? "paid" : MARKUP)},"placed":1000000000000000000${at}}`;
   const changes = [0, 1, 2, 3].map((at) => ({ sort: String(at), put: value(at) }));
-  await call(a, "kv/atomic", { keyspace: "register", key: `indexed/${MARKUP}`, changes });
+  await call(a, "kv/atomic", { keyspace: "register", key: `indexed/${MARKUP}`, changes, options: SESSION });
   const act = (label: string): Promise<void> => page.locator("#index-list button", { hasText: label }).click();
   const finds = async (...rows: number[]): Promise<void> => {
     await page.click("#run-search");
