@@ -4,9 +4,12 @@
 //! `stored.tar.gz` represents users' existing data, so never regenerate it to make this test pass. This test generated it, in a run with
 //! `HANSA_STORED_INTO` set to the archive's path.
 
+mod defaults_0_5;
+mod killed_0_4;
 mod release;
 mod release_0_3;
 mod release_0_4;
+mod release_0_5;
 
 use std::process::Command;
 

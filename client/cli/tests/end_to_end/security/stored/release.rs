@@ -13,8 +13,12 @@ use crate::security::consumers::call;
 /// Options that list the whole change history. The time is the start of 2025, when the archive's history begins.
 const WHOLE_HISTORY: &str = "--from 1735689600000 --no-follow";
 
-/// The first ports for peers and for the DynamoDB API. Each node adds its number.
+/// The setting with which a node keeps that history.
+const HISTORY: &str = "history = \"36500d\"";
+
+/// The first ports for peers, for metrics and for the DynamoDB API. Each node adds its number.
 const PEER_PORT: usize = 17200;
+const METRICS_PORT: usize = 17300;
 const DYNAMODB_PORT: usize = 17500;
 
 /// The edge site's name, and the number that selects its port.
@@ -28,7 +32,7 @@ pub(super) fn open(
     check_local_data: fn(&LoneNode<'_>),
     (code, report): (i32, &str),
 ) -> Bank {
-    let mut bank = unpack(archive);
+    let mut bank = unpack(archive, &NAMES);
     for node in [DE, FR, US] {
         bank.start(node);
         let lone = LoneNode { bank: &bank, node };
@@ -42,7 +46,8 @@ pub(super) fn open(
     bank
 }
 
-fn unpack(archive: &str) -> Bank {
+/// Unpacks an archive, and writes the settings of its nodes. `names` begins with [`NAMES`], and a name's position selects its ports.
+pub(super) fn unpack(archive: &str, names: &[&str]) -> Bank {
     let bank = Bank::planned("release", "off");
     let directory = concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -50,36 +55,44 @@ fn unpack(archive: &str) -> Bank {
     );
     super::tar(&bank, "-xzf", &format!("{directory}/{archive}"), &[]);
     // The stored topology has the generator's addresses, so the nodes need `dial` to find each other.
-    let dial =
-        [DE, FR, US].map(|it| format!("{} = \"{}\"", NAMES[it], bank.address(PEER_PORT + it)));
-    let (dial, history) = (dial.join(", "), "history = \"36500d\"");
-    for (node, name) in NAMES.iter().enumerate() {
-        let file = format!("{name}.toml");
-        let (settings, dynamodb) = (bank.read(&file), bank.address(DYNAMODB_PORT + node));
-        let added = format!("verify = \"full\"\ndynamodb_listen = \"{dynamodb}\"");
-        bank.write(
-            &file,
-            &format!("{settings}{history}\n{added}\ndial = {{ {dial} }}\n"),
-        );
+    let mut dial = "[dial]\n".to_owned();
+    for (node, name) in names.iter().enumerate() {
+        dial += &format!("{name} = \"{}\"\n", bank.address(PEER_PORT + node));
     }
-    let (hub, listen) = (bank.endpoint(DE), bank.endpoint(SITE_NUMBER));
-    let settings = format!(
-        "data_dir = \"{SITE}\"\nhub = \"http://{hub}\"\ntoken_file = \"token\"\n\
-         listen = \"{listen}\"\nmetrics_listen = \"off\"\n{history}\n"
-    );
-    bank.write(&format!("{SITE}.toml"), &settings);
+    for (node, name) in names.iter().enumerate() {
+        let file = format!("{name}.toml");
+        let settings = match node < NAMES.len() {
+            true => bank.read(&file),
+            false => added_node_settings(&bank, name, node),
+        };
+        let dynamodb = bank.address(DYNAMODB_PORT + node);
+        let added = format!("verify = \"full\"\ndynamodb_listen = \"{dynamodb}\"");
+        bank.write(&file, &format!("{settings}{HISTORY}\n{added}\n{dial}"));
+    }
     bank
 }
 
-/// Starts all nodes, and stores their new addresses, at which commands such as `hansa check` look for them.
-fn start_cluster(bank: &mut Bank) {
-    let mut apply = "topology apply".to_owned();
-    for (node, name) in NAMES.iter().enumerate() {
-        bank.spawn(node);
+fn added_node_settings(bank: &Bank, name: &str, node: usize) -> String {
+    let (listen, peer) = (bank.endpoint(node), bank.address(PEER_PORT + node));
+    let metrics = bank.address(METRICS_PORT + node);
+    format!(
+        "node = \"{name}\"\ndata_dir = \"{name}\"\n\
+         listen = \"{listen}\"\npeer_listen = \"{peer}\"\nmetrics_listen = \"{metrics}\"\n"
+    )
+}
+
+/// Returns the options of `hansa topology apply` that store the nodes' new addresses, where commands look for them.
+pub(super) fn new_addresses(bank: &Bank, names: &[&str]) -> String {
+    let options = names.iter().enumerate().map(|(node, name)| {
         let (peer, client) = (bank.address(PEER_PORT + node), bank.endpoint(node));
-        apply += &format!(
-            " --set nodes.{name}.peer_address={peer} --set nodes.{name}.client_address={client}"
-        );
+        format!("--set nodes.{name}.peer_address={peer} --set nodes.{name}.client_address={client}")
+    });
+    options.collect::<Vec<_>>().join(" ")
+}
+
+fn start_cluster(bank: &mut Bank) {
+    for node in [DE, FR, US] {
+        bank.spawn(node);
     }
     for name in NAMES {
         bank.until(
@@ -88,7 +101,16 @@ fn start_cluster(bank: &mut Bank) {
             "70",
         );
     }
-    bank.ok(&apply);
+    bank.ok(&format!("topology apply {}", new_addresses(bank, &NAMES)));
+}
+
+/// Returns a keyspace's entry in `hansa keyspace list`.
+#[track_caller]
+pub(super) fn keyspace(bank: &Bank, name: &str) -> Json {
+    let list = objects(bank, "keyspace list");
+    let keyspaces = list[0]["keyspaces"].as_array().unwrap();
+    let found = keyspaces.iter().find(|it| it["keyspace"] == name);
+    found.unwrap().clone()
 }
 
 /// Returns the JSON objects that a command prints.
@@ -162,6 +184,12 @@ fn at_site(bank: &Bank, line: &str) -> String {
 }
 
 fn check_offline_site(bank: &mut Bank) {
+    let (hub, listen) = (bank.endpoint(DE), bank.endpoint(SITE_NUMBER));
+    let settings = format!(
+        "data_dir = \"{SITE}\"\nhub = \"http://{hub}\"\ntoken_file = \"token\"\n\
+         listen = \"{listen}\"\nmetrics_listen = \"off\"\n{HISTORY}\n"
+    );
+    bank.write(&format!("{SITE}.toml"), &settings);
     bank.restart_joined(SITE, &[]);
     bank.until(&at_site(bank, "kv get catalog tea"), 0, "Assam");
     bank.ends(&at_site(bank, "kv get stock kiosk/tea"), 0, "95");

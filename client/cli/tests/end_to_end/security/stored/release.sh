@@ -13,6 +13,7 @@ trap 'kill -KILL "${pids[@]}" 2>/dev/null || true; wait; rm -r "$work"' EXIT
 cd "$work"
 export HANSA_ENDPOINTS=127.0.0.1:21950 HANSA_TIMEOUT=20s
 nodes=(de fr us)
+(umask 077 && head -c 32 /dev/urandom >de.key && head -c 32 /dev/urandom >fr.key)
 
 hansa() { "$binary" "$@"; }
 at_site() { HANSA_ENDPOINTS=127.0.0.1:21953 hansa "$@"; }
@@ -62,7 +63,6 @@ stop() {
 
 # create_cluster: starts a new cluster. Standard input lists the keyspaces that only this release's fixture has.
 create_cluster() {
-  (umask 077 && head -c 32 /dev/urandom >de.key && head -c 32 /dev/urandom >fr.key)
   cat >topology.toml <<END
 cluster_id = "release"
 epoch = 1
@@ -117,6 +117,12 @@ start_site() {
   await 98 hansa kv get stock kiosk/tea --level strong
 }
 
+# pack FILE...: writes the archive with the cluster's files and these additional files.
+pack() {
+  tar --create --sparse --sort=name --owner=0 --group=0 --numeric-owner --mtime=2025-01-01 --exclude=ballast \
+    "${nodes[@]}" de.key fr.key topology.toml "$@" | gzip -9 >"$archive"
+}
+
 # finish FILE...: stops all nodes, and writes the archive with these additional files.
 finish() {
   # `fr` is killed, so that its next startup recovers an unsealed journal.
@@ -125,7 +131,5 @@ finish() {
   # The site cannot send this increment.
   at_site kv incr stock kiosk/tea -3
   stop TERM kiosk
-
-  tar --create --sparse --sort=name --owner=0 --group=0 --numeric-owner --mtime=2025-01-01 --exclude=ballast \
-    "${nodes[@]}" kiosk de.key fr.key topology.toml token transfer.* "$@" | gzip -9 >"$archive"
+  pack kiosk token transfer.* "$@"
 }

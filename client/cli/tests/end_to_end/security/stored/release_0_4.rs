@@ -78,10 +78,7 @@ fn check_dropped_keyspace(bank: &Bank) {
 }
 
 fn check_restore_record(bank: &Bank) {
-    let list = objects(bank, "keyspace list");
-    let keyspaces = list[0]["keyspaces"].as_array().unwrap();
-    let invoices = keyspaces.iter().find(|it| it["keyspace"] == "invoices");
-    let record = &invoices.unwrap()["restore"];
+    let record = &release::keyspace(bank, "invoices")["restore"];
     assert_eq!(record["cluster"], "second");
     assert_eq!(record["keyspace"], "invoices");
     assert_eq!(record["to_ms"], 1_735_689_601_294_u64);
