@@ -1,22 +1,23 @@
 #!/usr/bin/env bash
-# Makes a backup of every value type with a released binary. Usage: make.sh BINARY DIRECTORY
+# Makes a backup of every value type and of a unique index with a released binary. Usage: make.sh BINARY DIRECTORY
 set -euo pipefail
 hansa=$1 backup=$2
 work=$(mktemp -d)
-export HANSA_ENDPOINTS=127.0.0.1:27101
+export HANSA_ENDPOINTS=127.0.0.1:21900
 
 {
   echo 'cluster_id = "released"'
   echo 'epoch = 1'
   echo '[[regions]]'
   echo 'name = "here"'
-  echo 'nodes = [{ name = "only", peer_address = "127.0.0.1:27201", client_address = "127.0.0.1:27101" }]'
+  echo 'nodes = [{ name = "only", peer_address = "127.0.0.1:21901", client_address = "127.0.0.1:21900" }]'
   for type in register counter quota set map multi distinct bundle; do
     printf '[[keyspaces]]\nname = "%s"\ntype = "%s"\nshards = 1\n' "$type" "$type"
   done
+  printf '[[keyspaces]]\nname = "users"\ntype = "register"\nshards = 1\nmixing = "strong_only"\n'
 } >"$work/topology.toml"
 "$hansa" serve --node only --data-dir "$work/data" --topology "$work/topology.toml" \
-  --listen 127.0.0.1:27101 --peer-listen 127.0.0.1:27201 --metrics-listen off 2>"$work/log" &
+  --listen 127.0.0.1:21900 --peer-listen 127.0.0.1:21901 --metrics-listen off 2>"$work/log" &
 node=$!
 trap 'kill "$node"; wait "$node"; rm -r "$work"' EXIT
 
@@ -44,4 +45,8 @@ kv add distinct page ada
 kv add distinct page ben
 kv put bundle account 90 --sort cash
 kv put bundle account 10 --sort debt
+# The row `nan` is not valid JSON, so the index cannot check it.
+kv put users ada '{"email":"ada@example.com"}'
+kv put users nan '{"email":NaN}'
+"$hansa" index create users by-email --match /email:string --unique
 "$hansa" backup create "$backup"

@@ -459,6 +459,18 @@ fn repair_compares_the_rows_of_all_nodes() {
     assert!(table.contains("shards compared"), "{table}");
 }
 
+/// The index has no requirements in the backup, so the restore must also bring back the row that the index cannot check.
+fn check_restored_unique_index(cluster: &Cluster) {
+    let taken = r#"{"email":"ada@example.com"}"#;
+    for (key, value) in [("ada", taken), ("nan", r#"{"email":NaN}"#)] {
+        let row = cluster.json(&["kv", "get", "users", key, "--level", "strong"]);
+        assert_eq!(row["value"], value);
+    }
+    let duplicate = cluster.hansa(&["kv", "put", "users", "eva", taken, "--level", "strong"]);
+    let error = err(&duplicate);
+    assert!(error.contains("NOT_UNIQUE"), "{error}");
+}
+
 #[test]
 fn backups_of_earlier_releases_restore_every_type() {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups");
@@ -477,12 +489,19 @@ fn backups_of_earlier_releases_restore_every_type() {
                 ("multi", "multi", "strong_wins"),
                 ("distinct", "distinct", "strong_wins"),
                 ("bundle", "bundle", "strong_wins"),
+                ("users", "register", "strong_only"),
             ],
             ..HOME
         });
+        // Indexes exist from stored format 4 on.
+        let has_index = backup.join("users-0000.rows").exists();
         let backup = backup.to_str().unwrap();
         assert_eq!(cluster.json(&["backup", "verify", backup])["whole"], true);
-        assert_eq!(cluster.json(&["backup", "restore", backup])["rows"], 13);
+        let rows = if has_index { 15 } else { 13 };
+        assert_eq!(cluster.json(&["backup", "restore", backup])["rows"], rows);
+        if has_index {
+            check_restored_unique_index(&cluster);
+        }
         for (read, expected) in [
             ("get register strong", "Oslo"),
             ("get register eventual", "Lyon"),
