@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 
 use crate::node::Node;
-use crate::world::{World, sink, until};
+use crate::world::{World, hansa, sink, until};
 
 /// Runs `hansa-sink backup COMMAND` on the folder `archive`.
 fn inspect(world: &World, command: &str) -> (Option<i32>, Value) {
@@ -143,6 +144,61 @@ async fn archive_of_format_1_is_restored() {
         })
         .await;
     }
+}
+
+/// Runs `hansa` with the node's endpoint, and returns the JSON objects that it prints.
+fn objects(node: &Node, line: &str) -> Vec<Value> {
+    let output = Command::new(hansa())
+        .env_clear()
+        .env("HANSA_ENDPOINTS", format!("127.0.0.1:{}", node.ports))
+        .args(line.split(' '))
+        .args(["-o", "jsonl"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(|it| it.parse().unwrap()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archive_of_format_2_is_restored() {
+    let node = Node::start(&[]).await;
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/format-2");
+    assert_eq!(
+        inspect_at(node.folder.path(), "verify", archive, &[]).1["whole"],
+        true
+    );
+    let endpoint = format!("--endpoints=127.0.0.1:{}", node.ports);
+    let restore = |arguments: &[&str]| {
+        let (code, text) = output_of(&node, &[arguments, &[endpoint.as_str()]].concat());
+        assert_eq!(code, Some(0), "{text}");
+        text
+    };
+    let report = restore(&["restore-cluster", archive, "--at=latest"]);
+    assert!(report.contains("restored the access rules"), "{report}");
+    let between = "--at=2025-01-01T00:00:13Z";
+    restore(&["restore", archive, "stock", between, "--into=old-stock"]);
+
+    let (ada, bob) = (
+        r#"{"email":"ada@example.com"}"#,
+        r#"{"email":"bob@example.com"}"#,
+    );
+    let reads: [(&str, &[&str]); 4] = [
+        ("kv scan stock", &["three", "two"]),
+        ("kv scan old-stock", &["one", "two", "deleted"]),
+        ("kv scan users", &[ada, bob, r#"{"email":NaN}"#]),
+        ("index query users by-email bob@example.com", &[bob]),
+    ];
+    for (read, expected) in reads {
+        let rows = objects(&node, &format!("{read} --level strong"));
+        let values: Vec<_> = rows.iter().filter_map(|it| it["value"].as_str()).collect();
+        assert_eq!(values, expected, "{read}");
+    }
+    let likes = objects(&node, "kv get likes ada --level strong");
+    assert_eq!(likes[0]["total"], 7);
+    // The original's topology file omitted the level, which was `eventual` then.
+    let row = objects(&node, "kv get stock ada");
+    assert_eq!(row[0]["receipt"]["level"], "eventual");
 }
 
 /// Checks that a large shard reaches S3 intact in several parts. The node's keyspace `alerts` must be empty.
