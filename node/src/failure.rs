@@ -668,20 +668,9 @@ impl Failure {
         }
     }
 
-    /// The corresponding HTTP status, as documented for `google.rpc.Code`.
+    /// The corresponding HTTP status.
     pub fn http_status(&self) -> u16 {
-        match self.code {
-            Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
-            Code::Unauthenticated => 401,
-            Code::PermissionDenied => 403,
-            Code::NotFound => 404,
-            Code::Aborted | Code::AlreadyExists => 409,
-            Code::ResourceExhausted => 429,
-            Code::Unimplemented => 501,
-            Code::Unavailable => 503,
-            Code::DeadlineExceeded => 504,
-            _ => 500,
-        }
+        http_status_of(self.code)
     }
 
     fn field_path(&self) -> String {
@@ -697,6 +686,22 @@ impl Failure {
             "" => self.message.clone(),
             field => format!("{field}: {}", self.message),
         }
+    }
+}
+
+/// The HTTP status of a gRPC code, as documented for `google.rpc.Code`.
+pub(crate) fn http_status_of(code: Code) -> u16 {
+    match code {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::Unauthenticated => 401,
+        Code::PermissionDenied => 403,
+        Code::NotFound => 404,
+        Code::Aborted | Code::AlreadyExists => 409,
+        Code::ResourceExhausted => 429,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::DeadlineExceeded => 504,
+        _ => 500,
     }
 }
 

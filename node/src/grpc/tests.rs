@@ -23,6 +23,7 @@ mod pipes;
 mod preferences;
 mod regional;
 mod restores;
+mod safe_defaults;
 mod table_claims;
 mod table_restores;
 mod traces;

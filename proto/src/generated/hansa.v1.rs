@@ -43,6 +43,10 @@ pub struct RequestOptions {
     /// `Receipt.projection`.
     #[prost(string, repeated, tag = "17")]
     pub fields: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The region in which the client runs its regional requests. Any other region rejects the request with NOT_HERE if
+    /// its level is regional. A request without a level should set it, because regional may be the keyspace's default.
+    #[prost(string, tag = "18")]
+    pub home_region: ::prost::alloc::string::String,
 }
 /// One entry in a read's ranked list of consistency preferences.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -15,7 +15,11 @@ function valueInput(field) {
   return element("label", "", element("span", "", ...fieldName(field), " ="), input);
 }
 
-const typedValues = (id) => [...byId(id).querySelectorAll("input")].map((it) => it.value);
+/** The values of the inputs in an element, or `undefined` if it has no inputs. */
+function typedValues(id) {
+  const values = [...byId(id).querySelectorAll("input")].map((it) => it.value);
+  return values.length ? values : undefined;
+}
 
 /** The bounds apply to one `order` field. Each earlier field needs a value. */
 function selectRangeField() {

@@ -8,6 +8,7 @@ use hansa_proto::v1::pipe_request::Body;
 use super::command::ImplicitLevel;
 use super::description::Description;
 use crate::failure::Failure;
+use crate::limits::NAME_BYTES_MAX;
 use crate::settings::Names;
 
 /// Rejects a request for one of the two levels in a keyspace that offers the other.
@@ -66,6 +67,27 @@ pub(super) fn check_region(
     );
     failure.retry_after = None;
     Err(failure)
+}
+
+/// Rejects a regional request outside its client's home region, whose writes this region may lack. A client that names no level cannot
+/// know that it must not fail over.
+pub(super) fn check_home(
+    names: &Names,
+    region: RegionId,
+    request: &Description,
+) -> Result<(), Failure> {
+    let home = request.options.as_ref().map_or("", |it| &it.home_region);
+    if home.is_empty() || home == names.region_name(region) {
+        return Ok(());
+    }
+    let message = format!(
+        "the request runs at level regional, which does not fail over from the home region `{home:.NAME_BYTES_MAX$}`; send it to that \
+         region, or request level eventual or session"
+    );
+    Err(Failure::from_refusal(
+        names.cluster(),
+        Refusal::not_applied(Reason::NotHere, message),
+    ))
 }
 
 /// Rejects the retry of a regional write whose first attempt went to another region. This region would apply it again.

@@ -218,6 +218,7 @@ impl Service {
             regional::check_level(names, *keyspace, request, body)?;
             request.check_ack_regions(names, *keyspace)?;
             if request.level == v1::Level::Regional {
+                regional::check_home(names, self.region(), request)?;
                 regional::check_region(names, *keyspace, self.region())?;
             }
         }

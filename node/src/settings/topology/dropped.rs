@@ -384,7 +384,7 @@ mod tests {
     use hansa_consistency::key::KeyspaceId;
 
     use super::*;
-    use crate::settings::Names;
+    use crate::settings::{Names, UNDROP};
 
     const FILE: &str = r#"cluster_id = "c"
         epoch = 1
@@ -396,7 +396,7 @@ mod tests {
                      { name = "last", type = "counter" },
                      { name = "last-x", type = "counter", part_of = "last", prefix = "x" }]"#;
 
-    const BACK: &str =
+    const CREATE: &str =
         "keyspaces.carts.type=set keyspaces.carts.regions=us keyspaces.carts.residency=restricted";
 
     fn file() -> TopologySpec {
@@ -406,7 +406,14 @@ mod tests {
     fn apply(names: &Names, set: &str, purge: &str) -> Result<Names, String> {
         let words =
             |it: &str| -> Vec<String> { it.split_whitespace().map(str::to_owned).collect() };
-        let wanted = names.decided().with_values(&words(set)).unwrap();
+        let (undrop, set): (Vec<_>, _) = words(set)
+            .into_iter()
+            .partition(|it| it.starts_with(UNDROP));
+        let undrop = Vec::from_iter(undrop.iter().map(|it| &it[UNDROP.len()..]));
+        let mut wanted = names.decided().with_values(&set).unwrap();
+        names
+            .undropping(&mut wanted, &undrop)
+            .map_err(|it| it.to_string())?;
         let next = names.applying(
             &wanted,
             &words(purge),
@@ -437,7 +444,11 @@ mod tests {
             2
         );
 
-        let back = apply(&dropped, BACK, "").unwrap();
+        let back = apply(&dropped, "undrop=carts", "").unwrap();
+        assert_eq!(
+            apply(&back, "undrop=carts", "").unwrap().epoch(),
+            back.epoch()
+        );
         assert_eq!(back.decided().topology.keyspaces, file().topology.keyspaces);
         assert_eq!(
             (back.topology(), back.layout()),
@@ -458,10 +469,10 @@ mod tests {
     #[test]
     fn purge_applies_to_the_newest_keyspace_of_a_name_that_was_purged_before() {
         let purged = apply(&file().names().unwrap(), "keyspaces.carts=none", "carts").unwrap();
-        let second = apply(&purged, BACK, "").unwrap();
+        let second = apply(&purged, CREATE, "").unwrap();
         let dropped = apply(&second, "keyspaces.carts=none", "").unwrap();
         for names in [&second, &dropped] {
-            let said = apply(names, BACK, "carts").map(drop).unwrap_err();
+            let said = apply(names, "undrop=carts", "carts").map(drop).unwrap_err();
             assert!(said.contains("remove it from the topology"), "{said}");
         }
         let twice = apply(&dropped, "", "carts").unwrap();
@@ -469,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_that_undoes_a_drop_fits_the_remaining_nodes() {
+    fn undoing_a_drop_fits_the_remaining_nodes() {
         let mut running = file();
         let carts = running
             .topology
@@ -480,19 +491,18 @@ mod tests {
         let mut next = running.clone();
         next.topology.keyspaces.retain(|it| it.name != "carts");
         let dropped = Dropped::default().followed_by(&running, &mut next, &[], 0);
-        let mut dropped = dropped.unwrap();
-        dropped.mark_omitted("carts");
-        let warnings = dropped.omission_warnings(&next);
-        assert!(warnings[0].contains(" --set replicas=1"), "{warnings:?}");
+        let before = next.clone();
+        dropped
+            .unwrap()
+            .undrop(&before, &mut next, &["carts"])
+            .unwrap();
+        assert_eq!(next.keyspace("carts").unwrap().replicas, 1);
     }
 
     #[test]
     fn changes_that_break_dependencies_or_weaken_protection_are_rejected() {
         let first = file().names().unwrap();
         let dropped = apply(&first, "keyspaces.carts=none", "").unwrap();
-        let abroad = BACK.replace("=us", "=us,eu");
-        let part = BACK.replace("carts", "x") + " keyspaces.x.part_of=carts keyspaces.x.prefix=x";
-        let with_part = format!("{BACK} {part}");
         let in_both = apply(
             &first,
             "keyspaces.y.type=set keyspaces.y.residency=restricted keyspaces.carts=none",
@@ -504,10 +514,19 @@ mod tests {
             (&first, "keyspaces.people=none", "", "data subjects"),
             (&first, "keyspaces.last-x=none", "", "has parts"),
             (&first, "", "carts", "`carts` because it is not a dropped"),
-            (&dropped, "keyspaces.carts.type=map", "", "still has data"),
-            (&dropped, "keyspaces.carts.type=set", "", "still has data"),
-            (&dropped, &abroad, "", "drop and purge"),
-            (&dropped, &with_part, "", "no parts"),
+            (&dropped, CREATE, "", "hansa keyspace undrop carts"),
+            (
+                &dropped,
+                "keyspaces.carts.type=map",
+                "",
+                "drop carts --purge",
+            ),
+            (
+                &dropped_in_both,
+                "undrop=carts",
+                "",
+                "no dropped keyspace `carts`",
+            ),
             (&dropped_in_both, "nodes.b=none", "", "drop and purge"),
             (&dropped, "nodes.b=none", "", "no region would be left"),
         ] {

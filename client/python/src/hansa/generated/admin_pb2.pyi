@@ -220,7 +220,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusReply(_message.Message):
-    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed", "hub_warnings", "hub_failures", "stuck_keyspaces", "time_lead_ms", "calendar_time_ms", "time_jump_adopted_in_ms", "time_trouble", "index_warnings", "table_warnings", "restore_warnings", "omission_warnings", "waits_to_join", "stored_format")
+    __slots__ = ("cluster_id", "node", "region", "epoch", "version", "uptime_ms", "standing", "levels", "open_requests", "peers", "start", "server_hlc", "writable", "strong_available", "store_sequence", "shards", "entries_applied", "entries_uncommitted", "sessions_waiting", "unsettled", "damage", "disk_trouble", "incarnation", "keyspaces", "shards_refilling", "awaiting", "drained", "trips", "clock_trouble", "certs_trouble", "witness", "configuration_version", "removed", "move_stage", "joining", "leaving", "lost_keyspaces", "node_numbers_trouble", "zone", "healed", "hub_warnings", "hub_failures", "stuck_keyspaces", "time_lead_ms", "calendar_time_ms", "time_jump_adopted_in_ms", "time_trouble", "index_warnings", "table_warnings", "restore_warnings", "omission_warnings", "waits_to_join", "stored_format", "default_warnings")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -274,6 +274,7 @@ class StatusReply(_message.Message):
     OMISSION_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     WAITS_TO_JOIN_FIELD_NUMBER: _ClassVar[int]
     STORED_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_WARNINGS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     region: str
@@ -327,7 +328,8 @@ class StatusReply(_message.Message):
     omission_warnings: _containers.RepeatedScalarFieldContainer[str]
     waits_to_join: bool
     stored_format: int
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ..., hub_warnings: _Optional[_Iterable[str]] = ..., hub_failures: _Optional[_Iterable[str]] = ..., stuck_keyspaces: _Optional[_Iterable[str]] = ..., time_lead_ms: _Optional[int] = ..., calendar_time_ms: _Optional[int] = ..., time_jump_adopted_in_ms: _Optional[int] = ..., time_trouble: _Optional[str] = ..., index_warnings: _Optional[_Iterable[str]] = ..., table_warnings: _Optional[_Iterable[str]] = ..., restore_warnings: _Optional[_Iterable[str]] = ..., omission_warnings: _Optional[_Iterable[str]] = ..., waits_to_join: bool = ..., stored_format: _Optional[int] = ...) -> None: ...
+    default_warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., region: _Optional[str] = ..., epoch: _Optional[int] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., standing: _Optional[_Union[Standing, str]] = ..., levels: _Optional[_Iterable[str]] = ..., open_requests: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., start: _Optional[int] = ..., server_hlc: _Optional[int] = ..., writable: bool = ..., strong_available: bool = ..., store_sequence: _Optional[int] = ..., shards: _Optional[int] = ..., entries_applied: _Optional[int] = ..., entries_uncommitted: _Optional[int] = ..., sessions_waiting: _Optional[int] = ..., unsettled: _Optional[int] = ..., damage: _Optional[str] = ..., disk_trouble: _Optional[str] = ..., incarnation: _Optional[int] = ..., keyspaces: _Optional[_Iterable[_Union[KeyspaceStatus, _Mapping]]] = ..., shards_refilling: _Optional[int] = ..., awaiting: _Optional[str] = ..., drained: bool = ..., trips: _Optional[_Iterable[_Union[RegionTrip, _Mapping]]] = ..., clock_trouble: _Optional[str] = ..., certs_trouble: _Optional[str] = ..., witness: bool = ..., configuration_version: _Optional[int] = ..., removed: bool = ..., move_stage: _Optional[str] = ..., joining: _Optional[_Iterable[str]] = ..., leaving: _Optional[_Iterable[str]] = ..., lost_keyspaces: _Optional[_Iterable[_Union[LostKeyspace, _Mapping]]] = ..., node_numbers_trouble: _Optional[str] = ..., zone: _Optional[str] = ..., healed: _Optional[str] = ..., hub_warnings: _Optional[_Iterable[str]] = ..., hub_failures: _Optional[_Iterable[str]] = ..., stuck_keyspaces: _Optional[_Iterable[str]] = ..., time_lead_ms: _Optional[int] = ..., calendar_time_ms: _Optional[int] = ..., time_jump_adopted_in_ms: _Optional[int] = ..., time_trouble: _Optional[str] = ..., index_warnings: _Optional[_Iterable[str]] = ..., table_warnings: _Optional[_Iterable[str]] = ..., restore_warnings: _Optional[_Iterable[str]] = ..., omission_warnings: _Optional[_Iterable[str]] = ..., waits_to_join: bool = ..., stored_format: _Optional[int] = ..., default_warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LostKeyspace(_message.Message):
     __slots__ = ("keyspace", "shards", "message")
@@ -495,7 +497,7 @@ class NodeInfo(_message.Message):
     def __init__(self, name: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class KeyspaceInfo(_message.Message):
-    __slots__ = ("name", "type", "regions", "replicas", "shards", "default_level", "mixing", "ttl_ms", "topology_level", "restricted", "part_of", "prefix", "encrypted_by", "read_only", "regional", "restore", "number")
+    __slots__ = ("name", "type", "regions", "replicas", "shards", "default_level", "mixing", "ttl_ms", "topology_level", "restricted", "part_of", "prefix", "encrypted_by", "read_only", "regional", "restore", "number", "omits_level", "omits_replicas")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
@@ -513,6 +515,8 @@ class KeyspaceInfo(_message.Message):
     REGIONAL_FIELD_NUMBER: _ClassVar[int]
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     NUMBER_FIELD_NUMBER: _ClassVar[int]
+    OMITS_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    OMITS_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     name: str
     type: str
     regions: _containers.RepeatedScalarFieldContainer[str]
@@ -530,7 +534,9 @@ class KeyspaceInfo(_message.Message):
     regional: bool
     restore: KeyspaceRestore
     number: int
-    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., topology_level: _Optional[str] = ..., restricted: bool = ..., part_of: _Optional[str] = ..., prefix: _Optional[str] = ..., encrypted_by: _Optional[str] = ..., read_only: _Optional[_Iterable[str]] = ..., regional: bool = ..., restore: _Optional[_Union[KeyspaceRestore, _Mapping]] = ..., number: _Optional[int] = ...) -> None: ...
+    omits_level: bool
+    omits_replicas: bool
+    def __init__(self, name: _Optional[str] = ..., type: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., shards: _Optional[int] = ..., default_level: _Optional[str] = ..., mixing: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., topology_level: _Optional[str] = ..., restricted: bool = ..., part_of: _Optional[str] = ..., prefix: _Optional[str] = ..., encrypted_by: _Optional[str] = ..., read_only: _Optional[_Iterable[str]] = ..., regional: bool = ..., restore: _Optional[_Union[KeyspaceRestore, _Mapping]] = ..., number: _Optional[int] = ..., omits_level: bool = ..., omits_replicas: bool = ...) -> None: ...
 
 class KeyspaceRestore(_message.Message):
     __slots__ = ("id", "cluster", "keyspace", "to_ms", "finished_ms", "earlier", "is_merge")

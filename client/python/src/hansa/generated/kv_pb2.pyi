@@ -77,7 +77,7 @@ CHANGE_KIND_END: ChangeKind
 CHANGE_KIND_ROW: ChangeKind
 
 class RequestOptions(_message.Message):
-    __slots__ = ("level", "session_token", "request_id", "ack_regions", "deadline_ms", "epoch", "max_staleness_ms", "wishes", "traceparent", "unless_etag", "fields")
+    __slots__ = ("level", "session_token", "request_id", "ack_regions", "deadline_ms", "epoch", "max_staleness_ms", "wishes", "traceparent", "unless_etag", "fields", "home_region")
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     SESSION_TOKEN_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -89,6 +89,7 @@ class RequestOptions(_message.Message):
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
     UNLESS_ETAG_FIELD_NUMBER: _ClassVar[int]
     FIELDS_FIELD_NUMBER: _ClassVar[int]
+    HOME_REGION_FIELD_NUMBER: _ClassVar[int]
     level: Level
     session_token: bytes
     request_id: RequestId
@@ -100,7 +101,8 @@ class RequestOptions(_message.Message):
     traceparent: str
     unless_etag: bytes
     fields: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., ack_regions: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ..., wishes: _Optional[_Iterable[_Union[Wish, _Mapping]]] = ..., traceparent: _Optional[str] = ..., unless_etag: _Optional[bytes] = ..., fields: _Optional[_Iterable[str]] = ...) -> None: ...
+    home_region: str
+    def __init__(self, level: _Optional[_Union[Level, str]] = ..., session_token: _Optional[bytes] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., ack_regions: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., epoch: _Optional[int] = ..., max_staleness_ms: _Optional[int] = ..., wishes: _Optional[_Iterable[_Union[Wish, _Mapping]]] = ..., traceparent: _Optional[str] = ..., unless_etag: _Optional[bytes] = ..., fields: _Optional[_Iterable[str]] = ..., home_region: _Optional[str] = ...) -> None: ...
 
 class Wish(_message.Message):
     __slots__ = ("level", "max_staleness_ms", "within_ms")

@@ -96,7 +96,18 @@ pub(super) async fn measure(target: &HansaTarget, node: SocketAddr, items: u32) 
     connection.create_table("items", false, None).await?;
     let kv = |level: &'static str| ["kv", "import", level, "--level", level];
     let eventual = seconds_of(target, folder, &kv("eventual")).await?;
-    let dynamodb = seconds_of(target, folder, &["dynamodb", "import", "items", "export"]).await?;
+    let dynamodb = seconds_of(
+        target,
+        folder,
+        &[
+            "dynamodb",
+            "import",
+            "items",
+            "export",
+            "--without-manifests",
+        ],
+    )
+    .await?;
     let strong = seconds_of(target, folder, &kv("strong")).await?;
     let items = f64::from(items);
     Ok(Rates {

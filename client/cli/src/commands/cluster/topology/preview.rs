@@ -136,16 +136,6 @@ fn of_file(
              top of the file"
         ));
     }
-    for it in current
-        .dropped
-        .iter()
-        .filter(|it| wanted.spec.has_keyspace(&it.name))
-    {
-        warnings.push(format!(
-            "the change brings back the dropped keyspace `{}` with its data",
-            it.name
-        ));
-    }
     let (old, new) = (&current.described.topology, &wanted.spec.topology);
     let staying: BTreeSet<&String> = new
         .regions

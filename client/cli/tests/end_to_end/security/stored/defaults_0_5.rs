@@ -14,8 +14,59 @@ fn keyspaces_of_release_0_5_keep_their_level_and_replicas() {
 
     let addresses = release::new_addresses(&bank, &NAMES);
     bank.until(&format!("topology apply topology.toml {addresses}"), 0, "");
-    bank.until("check", 0, "");
     check_keyspaces(&bank);
+
+    // Each warning has the command that ends it.
+    bank.until("check", 1, "keyspaces.carts.replicas=3");
+    let report = bank.ends("check", 1, "keyspaces.carts.default_level=regional");
+    let commands = report
+        .split('`')
+        .filter_map(|it| it.strip_prefix("hansa topology"));
+    for command in commands {
+        bank.ok(&format!("topology{command}"));
+    }
+    bank.until("check", 0, "");
+    for (name, level) in [
+        ("notes", "strong"),
+        ("seats", "session"),
+        ("carts", "regional"),
+    ] {
+        let keyspace = release::keyspace(&bank, name);
+        assert_eq!(keyspace["default_level"], level, "{keyspace}");
+        assert_eq!(keyspace["replicas"], 3, "{keyspace}");
+    }
+}
+
+#[test]
+fn a_new_disk_and_an_appended_keyspace_do_not_change_the_keyspaces_of_release_0_5() {
+    let mut bank = release::unpack("defaults_0_5.tar.gz", &NAMES);
+    let added = "\"region\" },\n  { name = \"added\", type = \"register\", shards = 1 },";
+    let file = bank.read("topology.toml").replace("\"region\" },", added);
+    bank.write("topology.toml", &file);
+    for node in [DE, FR, US] {
+        bank.start(node);
+    }
+    bank.until("kv put added a a", 0, "");
+    for node in [DE, FR, US] {
+        bank.stop(node);
+    }
+    std::fs::remove_dir_all(bank.path(NAMES[US])).unwrap();
+    for node in [US, DE, FR] {
+        bank.start(node);
+    }
+
+    bank.until("kv get added a --level eventual @us", 0, "a");
+    for node in NAMES {
+        let list = objects(&bank, &format!("keyspace list @{node}"));
+        let keyspaces = list[0]["keyspaces"].as_array().unwrap().iter();
+        let settings = keyspaces.map(|it| format!("{} {}", it["default_level"], it["replicas"]));
+        let old = "\"eventual\" 1";
+        assert_eq!(
+            Vec::from_iter(settings),
+            [old, old, old, "\"strong\" 3"],
+            "{node}"
+        );
+    }
 }
 
 fn check_keyspaces(bank: &Bank) {

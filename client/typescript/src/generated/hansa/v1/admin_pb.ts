@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hansa/v1/admin.proto.
  */
 export const file_hansa_v1_admin: GenFile = /*@__PURE__*/
-  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiiwEKFkNoYW5nZUtleXNwYWNlc1JlcXVlc3QSLAoGY3JlYXRlGAEgAygLMhwuaGFuc2EudjEuS2V5c3BhY2VEZWZpbml0aW9uEgwKBGRyb3AYAiADKAkSDQoFcHVyZ2UYAyADKAkSJgoHc2V0X3R0bBgEIAMoCzIVLmhhbnNhLnYxLktleXNwYWNlVHRsIqoBChJLZXlzcGFjZURlZmluaXRpb24SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg4KBnR0bF9tcxgDIAEoBBIVCg1kZWZhdWx0X2xldmVsGAQgASgJEg4KBm1peGluZxgFIAEoCRIOCgZxdW9ydW0YBiABKAkSDwoHcmVnaW9ucxgHIAMoCRIQCghyZXBsaWNhcxgIIAEoDRIOCgZzaGFyZHMYCSABKA0iKwoLS2V5c3BhY2VUdGwSDAoEbmFtZRgBIAEoCRIOCgZ0dGxfbXMYAiABKAQiJQoUQ2hhbmdlS2V5c3BhY2VzUmVwbHkSDQoFZXBvY2gYASABKAQiEQoPVG9wb2xvZ3lSZXF1ZXN0Ir4DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCRIdChVhcHBsaWNhdGlvbl9rZXlzcGFjZXMYDyADKAkiNgoPRHJvcHBlZEtleXNwYWNlEgwKBG5hbWUYASABKAkSFQoNa2VwdF91bnRpbF9tcxgCIAEoBCKOAQoMVG9wb2xvZ3lNb3ZlEg0KBXN0YWdlGAEgASgJEg8KB2F3YWl0ZWQYAiADKAkSEwoLc2hhcmRzX2xlZnQYAyABKAQSDwoHbGVhdmluZxgEIAMoCRIQCghnaXZlbl91cBgFIAMoCRIQCghtYXhfcmF0ZRgGIAEoBBIUCgxieXRlc19jb3BpZWQYByABKAQiTgoKUmVnaW9uSW5mbxIMCgRuYW1lGAEgASgJEiEKBW5vZGVzGAIgAygLMhIuaGFuc2EudjEuTm9kZUluZm8SDwoHd2l0bmVzcxgDIAEoCCJUCghOb2RlSW5mbxIMCgRuYW1lGAEgASgJEhQKDHBlZXJfYWRkcmVzcxgCIAEoCRIWCg5jbGllbnRfYWRkcmVzcxgDIAEoCRIMCgR6b25lGAQgASgJIugCCgxLZXlzcGFjZUluZm8SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg8KB3JlZ2lvbnMYAyADKAkSEAoIcmVwbGljYXMYBCABKA0SDgoGc2hhcmRzGAUgASgNEhUKDWRlZmF1bHRfbGV2ZWwYBiABKAkSDgoGbWl4aW5nGAcgASgJEg4KBnR0bF9tcxgIIAEoBBIWCg50b3BvbG9neV9sZXZlbBgJIAEoCRISCgpyZXN0cmljdGVkGAogASgIEg8KB3BhcnRfb2YYCyABKAkSDgoGcHJlZml4GAwgASgJEhQKDGVuY3J5cHRlZF9ieRgNIAEoCRIRCglyZWFkX29ubHkYDiADKAkSEAoIcmVnaW9uYWwYDyABKAgSKgoHcmVzdG9yZRgQIAEoCzIZLmhhbnNhLnYxLktleXNwYWNlUmVzdG9yZRITCgZudW1iZXIYGiABKA1IAIgBAUIJCgdfbnVtYmVyIqEBCg9LZXlzcGFjZVJlc3RvcmUSCgoCaWQYASABKAYSDwoHY2x1c3RlchgCIAEoCRIQCghrZXlzcGFjZRgDIAEoCRINCgV0b19tcxgEIAEoBBITCgtmaW5pc2hlZF9tcxgFIAEoBBIpCgdlYXJsaWVyGAYgAygLMhguaGFuc2EudjEuRWFybGllclJlc3RvcmUSEAoIaXNfbWVyZ2UYByABKAgiVwoORWFybGllclJlc3RvcmUSDwoHY2x1c3RlchgBIAEoCRIQCghrZXlzcGFjZRgCIAEoCRINCgV0b19tcxgDIAEoBBITCgtmaW5pc2hlZF9tcxgEIAEoBDKcAQoFQWRtaW4SPgoIVG9wb2xvZ3kSGS5oYW5zYS52MS5Ub3BvbG9neVJlcXVlc3QaFy5oYW5zYS52MS5Ub3BvbG9neVJlcGx5ElMKD0NoYW5nZUtleXNwYWNlcxIgLmhhbnNhLnYxLkNoYW5nZUtleXNwYWNlc1JlcXVlc3QaHi5oYW5zYS52MS5DaGFuZ2VLZXlzcGFjZXNSZXBseUIcCghoYW5zYS52MVoQaGFuc2EvdjE7aGFuc2F2MWIGcHJvdG8z");
+  fileDesc("ChRoYW5zYS92MS9hZG1pbi5wcm90bxIIaGFuc2EudjEiiwEKFkNoYW5nZUtleXNwYWNlc1JlcXVlc3QSLAoGY3JlYXRlGAEgAygLMhwuaGFuc2EudjEuS2V5c3BhY2VEZWZpbml0aW9uEgwKBGRyb3AYAiADKAkSDQoFcHVyZ2UYAyADKAkSJgoHc2V0X3R0bBgEIAMoCzIVLmhhbnNhLnYxLktleXNwYWNlVHRsIqoBChJLZXlzcGFjZURlZmluaXRpb24SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg4KBnR0bF9tcxgDIAEoBBIVCg1kZWZhdWx0X2xldmVsGAQgASgJEg4KBm1peGluZxgFIAEoCRIOCgZxdW9ydW0YBiABKAkSDwoHcmVnaW9ucxgHIAMoCRIQCghyZXBsaWNhcxgIIAEoDRIOCgZzaGFyZHMYCSABKA0iKwoLS2V5c3BhY2VUdGwSDAoEbmFtZRgBIAEoCRIOCgZ0dGxfbXMYAiABKAQiJQoUQ2hhbmdlS2V5c3BhY2VzUmVwbHkSDQoFZXBvY2gYASABKAQiEQoPVG9wb2xvZ3lSZXF1ZXN0Ir4DCg1Ub3BvbG9neVJlcGx5EhIKCmNsdXN0ZXJfaWQYASABKAkSDQoFZXBvY2gYAiABKAQSDgoGZGlnZXN0GAMgASgJEiUKB3JlZ2lvbnMYBCADKAsyFC5oYW5zYS52MS5SZWdpb25JbmZvEikKCWtleXNwYWNlcxgFIAMoCzIWLmhhbnNhLnYxLktleXNwYWNlSW5mbxIeChZkZWZhdWx0X2xldmVsc192ZXJzaW9uGAYgASgEEh0KFWNvbmZpZ3VyYXRpb25fdmVyc2lvbhgHIAEoBBIRCgltYXlfYXBwbHkYCCABKAgSJgoGbW92aW5nGAkgASgLMhYuaGFuc2EudjEuVG9wb2xvZ3lNb3ZlEioKB2Ryb3BwZWQYCiADKAsyGS5oYW5zYS52MS5Ecm9wcGVkS2V5c3BhY2USJQoHam9pbmluZxgLIAMoCzIULmhhbnNhLnYxLlJlZ2lvbkluZm8SDgoGYWJzZW50GAwgAygJEhMKC3N0b3JlX2J5dGVzGA0gASgEEhcKD3RhYmxlX2tleXNwYWNlcxgOIAMoCRIdChVhcHBsaWNhdGlvbl9rZXlzcGFjZXMYDyADKAkiNgoPRHJvcHBlZEtleXNwYWNlEgwKBG5hbWUYASABKAkSFQoNa2VwdF91bnRpbF9tcxgCIAEoBCKOAQoMVG9wb2xvZ3lNb3ZlEg0KBXN0YWdlGAEgASgJEg8KB2F3YWl0ZWQYAiADKAkSEwoLc2hhcmRzX2xlZnQYAyABKAQSDwoHbGVhdmluZxgEIAMoCRIQCghnaXZlbl91cBgFIAMoCRIQCghtYXhfcmF0ZRgGIAEoBBIUCgxieXRlc19jb3BpZWQYByABKAQiTgoKUmVnaW9uSW5mbxIMCgRuYW1lGAEgASgJEiEKBW5vZGVzGAIgAygLMhIuaGFuc2EudjEuTm9kZUluZm8SDwoHd2l0bmVzcxgDIAEoCCJUCghOb2RlSW5mbxIMCgRuYW1lGAEgASgJEhQKDHBlZXJfYWRkcmVzcxgCIAEoCRIWCg5jbGllbnRfYWRkcmVzcxgDIAEoCRIMCgR6b25lGAQgASgJIpUDCgxLZXlzcGFjZUluZm8SDAoEbmFtZRgBIAEoCRIMCgR0eXBlGAIgASgJEg8KB3JlZ2lvbnMYAyADKAkSEAoIcmVwbGljYXMYBCABKA0SDgoGc2hhcmRzGAUgASgNEhUKDWRlZmF1bHRfbGV2ZWwYBiABKAkSDgoGbWl4aW5nGAcgASgJEg4KBnR0bF9tcxgIIAEoBBIWCg50b3BvbG9neV9sZXZlbBgJIAEoCRISCgpyZXN0cmljdGVkGAogASgIEg8KB3BhcnRfb2YYCyABKAkSDgoGcHJlZml4GAwgASgJEhQKDGVuY3J5cHRlZF9ieRgNIAEoCRIRCglyZWFkX29ubHkYDiADKAkSEAoIcmVnaW9uYWwYDyABKAgSKgoHcmVzdG9yZRgQIAEoCzIZLmhhbnNhLnYxLktleXNwYWNlUmVzdG9yZRITCgZudW1iZXIYGiABKA1IAIgBARITCgtvbWl0c19sZXZlbBgbIAEoCBIWCg5vbWl0c19yZXBsaWNhcxgcIAEoCEIJCgdfbnVtYmVyIqEBCg9LZXlzcGFjZVJlc3RvcmUSCgoCaWQYASABKAYSDwoHY2x1c3RlchgCIAEoCRIQCghrZXlzcGFjZRgDIAEoCRINCgV0b19tcxgEIAEoBBITCgtmaW5pc2hlZF9tcxgFIAEoBBIpCgdlYXJsaWVyGAYgAygLMhguaGFuc2EudjEuRWFybGllclJlc3RvcmUSEAoIaXNfbWVyZ2UYByABKAgiVwoORWFybGllclJlc3RvcmUSDwoHY2x1c3RlchgBIAEoCRIQCghrZXlzcGFjZRgCIAEoCRINCgV0b19tcxgDIAEoBBITCgtmaW5pc2hlZF9tcxgEIAEoBDKcAQoFQWRtaW4SPgoIVG9wb2xvZ3kSGS5oYW5zYS52MS5Ub3BvbG9neVJlcXVlc3QaFy5oYW5zYS52MS5Ub3BvbG9neVJlcGx5ElMKD0NoYW5nZUtleXNwYWNlcxIgLmhhbnNhLnYxLkNoYW5nZUtleXNwYWNlc1JlcXVlc3QaHi5oYW5zYS52MS5DaGFuZ2VLZXlzcGFjZXNSZXBseUIcCghoYW5zYS52MVoQaGFuc2EvdjE7aGFuc2F2MWIGcHJvdG8z");
 
 /**
  * Changes to keyspaces. Each name may appear only once in the whole request. An empty request changes nothing.
@@ -86,8 +86,8 @@ export type KeyspaceDefinition = Message<"hansa.v1.KeyspaceDefinition"> & {
   ttlMs: bigint;
 
   /**
-   * `eventual`, `session` or `strong`. The default is `eventual`, or `strong` for a `bundle` or `strong_only` keyspace
-   * with a global quorum.
+   * `eventual`, `session`, `strong` or `regional`. The default is `strong`, `regional` with regional quorums, and
+   * `session` for a `quota`.
    *
    * @generated from field: string default_level = 4;
    */
@@ -115,7 +115,8 @@ export type KeyspaceDefinition = Message<"hansa.v1.KeyspaceDefinition"> & {
   regions: string[];
 
   /**
-   * The number of replicas of each shard in each region. The default is 1.
+   * The number of replicas of each shard in each region. The default is 3 if every region has three nodes, 2 if
+   * the only region has two nodes, and otherwise 1.
    *
    * @generated from field: uint32 replicas = 8;
    */
@@ -526,8 +527,8 @@ export type KeyspaceInfo = Message<"hansa.v1.KeyspaceInfo"> & {
   shards: number;
 
   /**
-   * The level that this node currently uses for requests that do not specify one: `eventual`, `session` or
-   * `strong`.
+   * The level that this node currently uses for requests that do not specify one: `eventual`, `session`,
+   * `strong` or `regional`.
    *
    * @generated from field: string default_level = 6;
    */
@@ -610,6 +611,20 @@ export type KeyspaceInfo = Message<"hansa.v1.KeyspaceInfo"> & {
    * @generated from field: optional uint32 number = 26;
    */
   number?: number | undefined;
+
+  /**
+   * Whether `topology_level` is a default that the user has not stated.
+   *
+   * @generated from field: bool omits_level = 27;
+   */
+  omitsLevel: boolean;
+
+  /**
+   * Whether `replicas` is a default that the user has not stated.
+   *
+   * @generated from field: bool omits_replicas = 28;
+   */
+  omitsReplicas: boolean;
 };
 
 /**
