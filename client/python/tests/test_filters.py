@@ -10,8 +10,8 @@ from hansa.generated import kv_pb2 as pb
 
 # For each filter, the values that would cover more rows than any real value.
 WIDE = {
-    **dict.fromkeys(("key", "key_prefix", "sort_prefix", "prefix", "gte", "keyspace"), (None, "", b"")),
-    **dict.fromkeys(("gt", "lte", "lt", "sort", "field", "context"), (None,)),
+    **dict.fromkeys(("key", "key_prefix", "sort_prefix", "prefix", "gte", "gt", "keyspace"), (None, "", b"")),
+    **dict.fromkeys(("lte", "lt", "sort", "field", "context"), (None,)),
     **dict.fromkeys(("match", "order", "fields"), (None, [], ())),
 }
 BOUNDS = ("gte", "gt", "lte", "lt")

@@ -24,11 +24,11 @@ def test_values_are_sent_exactly(fakes, connect, background):
         (Decimal("0.1000000000000000000000000000000001"), b"0.1000000000000000000000000000000001"),
     ):
         start = hansa.StartAfter("a", order=value)
-        call = background(list, client.query_index("k", "i", value, order=[value, value], gt=value, start_after=start))
+        call = background(list, client.query_index("k", "i", value, order=[value, value], lt=value, start_after=start))
         request = fakes.next()
         assert request.body.match == request.body.start_after.order == [text]
         assert request.body.order == [text, text]
-        assert (request.body.range.WhichOneof("lower"), request.body.range.gt) == ("gt", text)
+        assert (request.body.range.WhichOneof("upper"), request.body.range.lt) == ("lt", text)
         request.reply()
         assert call.result() == []
 

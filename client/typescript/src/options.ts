@@ -425,8 +425,8 @@ export function checkOptions(name: ShapeName, options: unknown): void {
   }
 }
 
-/** The options that exclude nothing if they are empty. Other empty values, such as a sort key or an etag, are real values. */
-const WIDE_IF_EMPTY = ["key", "keyPrefix", "sortPrefix", "prefix", "gte"];
+/** The options that cover everything if they are empty. Other empty values, such as a sort key or an etag, are real values. */
+const WIDE_IF_EMPTY = ["key", "keyPrefix", "sortPrefix", "prefix", "gte", "gt"];
 
 /** Throws if an option that narrows a call is present without a value, which usually comes from a missing input. */
 function checkHasValue(option: string, value: unknown): void {

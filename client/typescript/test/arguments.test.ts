@@ -228,7 +228,7 @@ describe("missing values", TIMEOUT, () => {
     const [client, node] = await oneNode(t);
     for (const [name, options] of Object.entries(NARROWING)) {
       for (const field of options) {
-        for (const value of [undefined, null, ...(/^(key|gte)$|prefix$/i.test(field) ? EMPTY : [])]) {
+        for (const value of [undefined, null, ...(/^(key|gte?)$|prefix$/i.test(field) ? EMPTY : [])]) {
           await failure(call(client, name, ...(CALLS[name] ?? []), { [field]: value }), { ...INVALID, field });
         }
       }
@@ -275,13 +275,13 @@ describe("missing values", TIMEOUT, () => {
   test("an empty value with a narrow meaning is sent", async (t) => {
     const [client, node] = await oneNode(t);
     node.handle = (it) => it.succeed({ rangeApplied: true, rows: [{ key: Buffer.from("a") }] });
-    const [row] = await client.query("k", "a", { gt: "", lte: "" }).toArray();
+    const [row] = await client.query("k", "a", { lte: "" }).toArray();
     await client.clear("k", "a", { sort: "" });
     await call(client, "clear", "k", "a", row);
     await client.delete("k", "a", { sort: undefined, context: Buffer.of() });
     await client.atomic("k", "a", [{ put: "v" }], { ifEtag: Buffer.of() });
     const sent = node.requests.map(({ body }) => {
-      if (body.case === "scan") return body.value.range?.lower.value;
+      if (body.case === "scan") return body.value.range?.upper.value;
       if (body.case === "clear") return body.value.sort;
       return body.case === "delete" ? body.value.context : body.case === "atomic" && body.value.expectEtag;
     });

@@ -25,10 +25,10 @@ test("values are sent exactly", TIMEOUT, async (t) => {
     [-0.1, "-0.1"],
     [10n ** 37n + 1n, `1${"0".repeat(36)}1`],
   ] as const) {
-    const options = { order: [value, value], gt: value, startAfter: { key: "a", order: value } };
+    const options = { order: [value, value], lt: value, startAfter: { key: "a", order: value } };
     await client.queryIndex("k", "i", value, options).toArray();
     const { match, order, range, startAfter } = queryOf(node.requests.pop());
-    const values = [...match, ...order, range?.lower.value, ...(startAfter?.order ?? [])];
+    const values = [...match, ...order, range?.upper.value, ...(startAfter?.order ?? [])];
     assert.deepEqual(values.map(text), Array(5).fill(sent));
   }
 });

@@ -124,9 +124,10 @@ def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range
     """Separates the range from the other options. An empty range is None, which older nodes can also serve."""
     rest: dict[str, Any] = dict(options)
     bounds = {name: to_bytes(rest.pop(name)) for name in _filters.BOUNDS if name in rest}
-    # The other bounds exclude some rows even if they are empty.
-    if bounds.get("gte") == b"":
-        raise _filters.missing("gte")
+    # An empty upper bound narrows the range.
+    for lower in ("gte", "gt"):
+        if bounds.get(lower) == b"":
+            raise _filters.missing(lower)
     for inclusive, exclusive in (("gte", "gt"), ("lte", "lt")):
         if inclusive in bounds and exclusive in bounds:
             raise invalid(f"both `{inclusive}` and `{exclusive}` are set: pass only one of them", exclusive)
