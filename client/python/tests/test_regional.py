@@ -6,7 +6,7 @@ import pytest
 from grpc import StatusCode
 
 import hansa
-from cluster import PATIENCE
+from cluster import PATIENCE, eventually
 from hansa.generated import kv_pb2 as pb
 
 
@@ -34,6 +34,39 @@ def test_read_stays_in_one_region(fakes, connect, background, home, options):
     (second := fakes.next()).reject("QUORUM_UNREACHABLE")
     assert second.node is first.node and home in (None, first.node.hello.region)
     assert call.exception().reason == "QUORUM_UNREACHABLE"
+
+
+@pytest.mark.parametrize("home", ["eu", None])
+@pytest.mark.parametrize("arguments", [("get", "k", "a"), ("put", "k", "a", "v")])
+def test_call_that_is_regional_by_default_stays_in_the_home_region(fakes, connect, background, home, arguments):
+    eu, us = fakes.add("eu-1"), fakes.add("us-1")
+    client = connect(region=home)
+
+    def start():
+        return background(getattr(client, arguments[0]), *arguments[1:])
+
+    def receive(node):
+        # Without a configured region, either node can be the nearest.
+        while (request := fakes.next()).node is not node:
+            request.reject("NOT_HERE")
+        return request
+
+    call = start()
+    (first := receive(eu)).reply(header={"level": pb.LEVEL_REGIONAL})
+    assert call.exception() is None and first.body.options.home_region == (home or "")
+
+    eu.server.stop(None).wait()
+    eventually(lambda: any(it.down for it in client.endpoints()), "the failure of the home region")
+    call = start()
+    (second := receive(us)).reject("NOT_HERE", field="options.home_region")
+    assert second.body.options.home_region == "eu"
+    assert call.exception().reason == "UNREACHABLE" and fakes.inbox.empty()
+
+    # Other keyspaces still fail over, also after a NOT_HERE with another cause.
+    call = start()
+    receive(us).reject("NOT_HERE")
+    receive(us).reply()
+    assert call.exception() is None
 
 
 def test_region_outlives_connections_and_event_loops(fakes, background):

@@ -79,7 +79,8 @@ class Call {
   readonly #startedAt = performance.now();
   readonly #totalMs: number;
   readonly #level: Level | "default";
-  readonly #isRegional: boolean;
+  /** Whether the call names level regional, or a node has reported that this is the keyspace's default. */
+  #isRegional: boolean;
   /** Undefined for a read. */
   readonly #writeClass: WriteClass | undefined;
   #attempts = 0;
@@ -138,6 +139,7 @@ class Call {
         elapsedMs: performance.now() - this.#startedAt,
         requestId: this.#named && ids.formatRequestId(this.#named),
       });
+      if (receipt.level === "regional" && receipt.servedIn) this.router.pinRegion(receipt.servedIn);
       // An older node ignores the fields and returns whole values.
       if (this.plan.options?.fields && !receipt.projection) {
         const message = "this node does not support `fields`: upgrade it, or connect to an upgraded node";
@@ -220,6 +222,10 @@ class Call {
         if (!(failed instanceof FailedAttempt)) throw failed;
         this.#scope.throwIfEnded();
         const { error } = failed;
+        if (error.field === "options.home_region" && !this.#isRegional) {
+          this.#isRegional = true;
+          continue;
+        }
         // An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
         if (error.temporary || error.reason === "WRONG_ENDPOINT") this.#failures.set(endpoint, error);
         // An endpoint that is down would otherwise hide this error forever.
@@ -576,6 +582,7 @@ class Call {
     this.body.value.options = create(pb.RequestOptionsSchema, {
       ...options,
       requestId,
+      homeRegion: options?.level ? undefined : this.router.regionalHome,
       sessionToken: session?.token,
       // A malformed trace context must not fail the call.
       traceparent: traceparent?.length <= TRACEPARENT_LENGTH_MAX ? traceparent : "",

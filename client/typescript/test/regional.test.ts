@@ -8,7 +8,7 @@ import type { ReadOptions, Transaction } from "hansa-client";
 
 import { Applied, FailedItemSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, oneNode, script, startNode } from "./fake.js";
-import { failure, TIMEOUT } from "./support.js";
+import { eventually, failure, TIMEOUT } from "./support.js";
 
 const level = "regional";
 
@@ -44,6 +44,32 @@ describe("level regional", TIMEOUT, () => {
       }
       const used = nodes.filter((it) => it.requests.length > 0).map((it) => it.hello.region);
       assert.deepEqual(used, [region ?? used[0]]);
+    }
+  });
+
+  test("a call that is regional by default stays in the home region", async (t) => {
+    for (const region of ["east", undefined]) {
+      const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+      const client = await connect(t, [east, west], { region });
+      east.handle = (it) => it.succeed({}, { level: Level.REGIONAL });
+      // Without a configured region, either node can be the nearest.
+      west.handle = (it) => it.reject("NOT_HERE");
+      await client.put("k", "a", "v");
+      assert.equal(east.requests[0]?.body.value.options?.homeRegion, region ?? "");
+
+      east.stop();
+      await eventually(() => assert.ok(client.endpoints().some((it) => it.down)));
+      for (const call of [() => client.get("k", "a"), () => client.put("k", "a", "v")]) {
+        const requests = script([west], (it) => it.reject("NOT_HERE", { field: "options.home_region" }));
+        await failure(call(), { reason: "UNREACHABLE", applied: "no" });
+        assert.deepEqual(
+          requests.map((it) => it.body.value.options?.homeRegion),
+          ["east"],
+        );
+        // Other keyspaces still fail over, also after a NOT_HERE with another cause.
+        script([west], (it) => it.reject("NOT_HERE"));
+        await call();
+      }
     }
   });
 

@@ -143,6 +143,10 @@ class Call:
                 failure, error = failed.failure, failed.error
             error.endpoint = endpoint.address.url
             log.debug("attempt %d at %s failed: %s", self.attempts, error.endpoint, error.reason)
+            if error.field == "options.home_region" and not self._is_regional:
+                # The keyspace's default level is regional, so the call continues like a call that names that level.
+                self._is_regional = True
+                continue
             # An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
             if error.temporary or error.reason == "WRONG_ENDPOINT":
                 self._failures[endpoint] = error
@@ -327,7 +331,9 @@ class Call:
         self._waits_for_slot = True
         return pipe
 
-    def _set_server_deadline(self, endpoint: Endpoint) -> None:
+    def _set_attempt_options(self, endpoint: Endpoint) -> None:
+        if self.options.level == pb.LEVEL_UNSPECIFIED:
+            self.options.home_region = self.router.regional_home.region or ""
         left = self._time_left()
         seconds = max(left - (endpoint.round_trip or 0) - ANSWER_MARGIN, left / 2)
         self.options.deadline_ms = max(1, int(seconds * 1000))
@@ -335,7 +341,10 @@ class Call:
     def _accept(self, endpoint: Endpoint, pipe: Pipe, reply: pb.PipeReply) -> pb.PipeReply:
         """Returns a successful reply, and raises AttemptFailed for any other."""
         is_read = self.effect is Effect.READ
-        self.session_token = _wire.header(reply).session_token or self.session_token
+        header = _wire.header(reply)
+        self.session_token = header.session_token or self.session_token
+        if header.level == pb.LEVEL_REGIONAL:
+            self.router.regional_home.pin(pipe.hello.region)
         if _wire.body_name(reply) == self._name:
             return reply
         if not reply.HasField("error"):
@@ -416,7 +425,7 @@ class Call:
         pipe = await self._connect(endpoint)
 
         def before_send() -> None:
-            self._set_server_deadline(endpoint)
+            self._set_attempt_options(endpoint)
             self._was_sent = True
 
         try:
@@ -465,7 +474,7 @@ class Call:
             if not self.unknown and self._time_left() < health.time_needed(round_trip, self.timeout):
                 message = "the write was not sent because too little time was left: increase the timeout"
                 raise AttemptFailed(Failure.PERMANENT, UnavailableError("DEADLINE_EXCEEDED", message))
-            self._set_server_deadline(endpoint)
+            self._set_attempt_options(endpoint)
             self._set_request_id(pipe.hello.node)
             self.unknown = self._was_sent = True
             sent_at = monotonic()
