@@ -229,6 +229,8 @@ struct CallExecution<'a> {
     residency: Option<Error>,
     /// Whether the call has been retried after `UNAUTHENTICATED`.
     has_reauthenticated: bool,
+    /// Whether the call names level regional, or a node has reported that this is the keyspace's default.
+    is_regional: bool,
     failover: QuorumFailover,
 }
 
@@ -253,9 +255,16 @@ pub(crate) async fn execute(
         let attempt = progress.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let endpoint = &client.endpoint(index);
         let (ended, error) = match execution.attempt(index, place).await {
-            Ok(reply) => return Ok(reply),
+            Ok(reply) => {
+                pin_regional_home(client, &reply);
+                return Ok(reply);
+            }
             Err(failed) => failed,
         };
+        if error.field() == "options.home_region" && !execution.is_regional {
+            execution.is_regional = true;
+            continue;
+        }
         let unknown = progress.unknown.load(Ordering::Relaxed);
         let is_blocked_by_residency = execution.is_blocked_by_residency(index, &error);
         let error = error.at(&endpoint.url, attempt);
@@ -304,6 +313,16 @@ pub(crate) async fn execute(
     }
 }
 
+/// Makes the region that has served a regional request the region of later ones, unless one is already set.
+fn pin_regional_home(client: &Client, reply: &ReplyBody) {
+    let header = wire::header(reply).filter(|it| it.level() == v1::Level::Regional);
+    let receipt = header.and_then(|it| it.receipt.as_ref());
+    if let Some(receipt) = receipt.filter(|it| !it.served_in.is_empty()) {
+        let home = client.regional_home();
+        home.get_or_init(|| receipt.served_in.clone());
+    }
+}
+
 /// The failure of a request that is newer than the node, which therefore finds no body in it.
 fn unsupported(body: &RequestBody) -> (AttemptFailure, Error) {
     let message = match body {
@@ -346,6 +365,7 @@ impl<'a> CallExecution<'a> {
             pauses: 0,
             residency: None,
             has_reauthenticated: false,
+            is_regional: plan.is_regional(),
             failover: QuorumFailover::default(),
         }
     }
@@ -383,7 +403,7 @@ impl<'a> CallExecution<'a> {
                 "cannot retry: no endpoint is left for node `{}`, which received the first attempt",
                 first.node
             ),
-            _ if self.plan.is_regional() => {
+            _ if self.is_regional => {
                 "no endpoint is in the home region, and level regional does not fail over: \
                  add an endpoint there"
                     .to_owned()
@@ -405,7 +425,7 @@ impl<'a> CallExecution<'a> {
             .client
             .regional_home()
             .get()
-            .filter(|_| self.plan.is_regional())
+            .filter(|_| self.is_regional)
         {
             order.retain(|index| self.client.region_of(*index).is_none_or(|it| it == *pinned));
         }
@@ -771,7 +791,7 @@ impl<'a> CallExecution<'a> {
         })?;
         wire::keep_ttl::check_supported(hello, &self.plan.body)
             .map_err(|error| (AttemptFailure::RejectedByNode, error))?;
-        if self.plan.is_regional() {
+        if self.is_regional {
             let home = self
                 .client
                 .regional_home()
@@ -823,6 +843,8 @@ impl<'a> CallExecution<'a> {
             .saturating_sub(round_trip + ANSWER_MARGIN)
             .max(remaining / 2)
             .max(Duration::from_millis(1));
+        let home = self.client.regional_home().get();
+        let home = home.filter(|_| plan.level == Consistency::KeyspaceDefault);
         let mut body = plan.body.clone();
         wire::set_options(
             &mut body,
@@ -831,6 +853,7 @@ impl<'a> CallExecution<'a> {
                 request_id,
                 ack_regions: plan.ack_regions,
                 traceparent: plan.traceparent.clone(),
+                home_region: home.cloned().unwrap_or_default(),
                 deadline_ms: u32::try_from(server_time.as_millis()).unwrap_or(u32::MAX),
                 ..wire::level_options(plan.level, &plan.wishes)
             },

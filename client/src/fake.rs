@@ -124,6 +124,8 @@ pub(crate) struct TestOptions {
     pub(crate) cluster_id: Option<&'static str>,
     /// The clusters from which handshakes say that this one was restored.
     pub(crate) predecessors: Vec<String>,
+    /// Runs a request without a level at level regional.
+    pub(crate) is_regional: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -204,11 +204,23 @@ impl Service {
         }
         // The fake can answer at any level immediately, so it always meets the first preference.
         let granted = options.wishes.first();
+        let is_regional = lock(&self.shared.options).is_regional;
         let level = match (body, granted.map_or(options.level(), v1::Wish::level)) {
             // A change stream has its own levels.
             (Request::Changes(_), v1::Level::Unspecified) => v1::Level::Eventual,
+            (_, v1::Level::Unspecified) if is_regional => v1::Level::Regional,
             (_, level) => or_default(level),
         };
+        let is_away = !options.home_region.is_empty() && options.home_region != self.region;
+        if level == v1::Level::Regional && is_away {
+            return Reply::Error(v1::Error {
+                code: 14,
+                reason: "NOT_HERE".to_owned(),
+                applied: v1::Applied::No.into(),
+                field: "options.home_region".to_owned(),
+                ..v1::Error::default()
+            });
+        }
         let strong = level == v1::Level::Strong;
         let path = match strong {
             true => v1::Path::Proven,

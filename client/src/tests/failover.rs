@@ -88,6 +88,36 @@ async fn failover_keeps_a_regional_call_in_its_region() {
     assert!(asked(&cluster).iter().all(|it| it != "us-east-1"));
 }
 
+#[tokio::test]
+async fn failover_keeps_a_call_that_is_regional_by_default_in_its_region() {
+    let homes: [fn(Builder) -> Builder; 2] = [|it| it.region("eu-central"), |it| it];
+    for options in homes {
+        let mut cluster = Cluster::start(&["eu-central", "us-east"]).unwrap();
+        cluster.options().is_regional = true;
+        let client = options(builder(&cluster)).build().await.unwrap();
+        until(|| client.endpoints().iter().all(|it| it.node.is_some())).await;
+        let first = client.put("profiles", "k", "v").await.unwrap().receipt;
+        let home = usize::from(first.served_in == "us-east");
+        cluster.nodes[home].stop();
+        until(|| client.endpoints().iter().any(|it| it.down)).await;
+
+        let read = client.get("profiles", "k").await.unwrap_err();
+        let write = client.put("profiles", "k", "w").await.unwrap_err();
+        for error in [read, write] {
+            assert_eq!(
+                (error.reason(), error.applied()),
+                ("UNREACHABLE", Applied::No)
+            );
+        }
+        assert_eq!((asked(&cluster).len(), cluster.executed()), (3, 1));
+
+        // Other keyspaces still fail over.
+        cluster.options().is_regional = false;
+        let done = client.put("profiles", "k", "w").await.unwrap();
+        assert_eq!(done.receipt.attempts, 1);
+    }
+}
+
 /// The client's runtime has one thread, so blocking it freezes the client.
 #[tokio::test]
 async fn write_after_a_pause_is_not_sent_on_a_stream_that_was_closed_meanwhile() {

@@ -119,6 +119,7 @@ async fn a_request_that_is_regional_by_default_stays_in_its_home_region() {
     let get = |keyspace, home| json!({"keyspace": keyspace, "key": "a", "options": {"home_region": home}});
     let error = send(&node, "Get", get("near", "there")).await.unwrap_err();
     assert_eq!(error.reason, "NOT_HERE");
+    assert_eq!(error.field, "options.home_region");
     assert_eq!(
         level_of(&node, "Get", get("near", "here")).await,
         Level::Regional

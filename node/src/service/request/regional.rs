@@ -84,10 +84,9 @@ pub(super) fn check_home(
         "the request runs at level regional, which does not fail over from the home region `{home:.NAME_BYTES_MAX$}`; send it to that \
          region, or request level eventual or session"
     );
-    Err(Failure::from_refusal(
-        names.cluster(),
-        Refusal::not_applied(Reason::NotHere, message),
-    ))
+    let refusal = Refusal::not_applied(Reason::NotHere, message);
+    // The field lets a client distinguish this error from the others with the same reason.
+    Err(Failure::from_refusal(names.cluster(), refusal).at("options.home_region"))
 }
 
 /// Rejects the retry of a regional write whose first attempt went to another region. This region would apply it again.

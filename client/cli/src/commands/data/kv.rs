@@ -84,18 +84,28 @@ pub(crate) async fn run(options: &KvOptions, command: KvCommand) -> Result<Code,
         note(hint);
     }
     // The nearest endpoint can differ between two commands.
-    if options
-        .level
-        .as_ref()
-        .is_some_and(RequestedLevel::may_be_regional)
-        && options.region.is_none()
-        && options.reach.endpoints.len() > 1
-    {
-        return Err(Failure::local(
+    let region_varies = options.region.is_none() && options.reach.endpoints.len() > 1;
+    let needs_region = || {
+        Failure::local(
             "level regional is consistent only within one region: name it with --region, or give one --endpoint",
-        ));
+        )
+    };
+    let level = options.level.as_ref();
+    if region_varies && level.is_some_and(RequestedLevel::may_be_regional) {
+        return Err(needs_region());
     }
     let client = client_in(&options.reach, options.region.as_deref(), options.stay).await?;
+    if region_varies
+        && level.is_none()
+        && let Some(keyspace) = command.keyspace()
+    {
+        // A user may lack the permission to list keyspaces.
+        let known = client.list_keyspaces().await.unwrap_or_default();
+        let found = known.iter().find(|it| it.name == keyspace);
+        if found.is_some_and(|it| it.default_level == "regional") {
+            return Err(needs_region());
+        }
+    }
     let stored = match &options.session {
         Some(path) => Some(StoredSession::open(&client, path).await?),
         None => None,

@@ -30,8 +30,8 @@ pub(super) fn of(keyspace: &KeyspaceInfo, used: KeyspaceUsage) -> Advice {
     };
     if keyspace.regional {
         return advice(
-            "session",
-            "level regional is never a default; to lose no update, write each key in one region",
+            "regional",
+            "it waits for no other region; to lose no update, write each key in one region",
         );
     }
     if keyspace.mixing == "strong_only" {

@@ -215,7 +215,7 @@ fn regional_keyspace_needs_no_other_region_and_refuses_strong() {
     let seen = assuming(seen, &["lose us", "lose eu"]);
     assert_eq!(ms(&seen, Write(Regional)), "ap 8");
     let keyspace = &seen.topology.keyspaces[0];
-    assert_eq!(advice::of(keyspace, seen.used(keyspace)).level, "session");
+    assert_eq!(advice::of(keyspace, seen.used(keyspace)).level, "regional");
 }
 
 #[test]
