@@ -101,6 +101,7 @@ async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<C
     let findings = Findings {
         duplicates: info.duplicates,
         omitted: omitted.into(),
+        is_unique: info.spec.as_ref().is_some_and(|it| it.unique),
     };
     let code = print_change(output, index, changed, &state, findings);
     if let Some(problem) = uniqueness_problem(&info) {
@@ -126,6 +127,8 @@ fn effect<E>(changed: bool, unique: bool, before: &Result<Option<IndexInfo>, E>)
 struct Findings {
     duplicates: u64,
     omitted: Vec<OmittedRows>,
+    /// Whether the index is unique, so that the omitted rows can be duplicates.
+    is_unique: bool,
 }
 
 /// Prints the result of a creation or a drop, and returns the exit code.
@@ -141,6 +144,9 @@ fn print_change(
     let mut code = Code::Ok;
     for rows in findings.omitted.iter().filter(|it| it.count > 0) {
         shown[rows.field()] = rows.count.into();
+        if findings.is_unique {
+            code = Code::No;
+        }
     }
     if findings.duplicates > 0 {
         shown["duplicates"] = findings.duplicates.into();

@@ -20,7 +20,7 @@ The nodes index the existing rows in the background while they serve requests. U
 INDEX_BUILDING. Interrupting --wait does not stop the indexing. The command needs a majority of the regions.
 
 A unique index needs a strong_only register keyspace. With --unique, the command waits until the earlier writes of all \
-regions have arrived and the existing rows are checked. If they have duplicates, it exits with code 1. List them with `index query \
+regions have arrived and the existing rows are checked. If they have duplicates or cannot be checked, it exits with code 1. List duplicates with `index query \
 --duplicates`, change or delete them, and run the command again. Uniqueness is guaranteed once the index is ready.
 
 Examples:
