@@ -261,7 +261,7 @@ mod tests {
         cluster_id = "test"
         epoch = 1
         regions = [{ name = "eu", nodes = [{ name = "eu-1", peer_address = "a:1", client_address = "a:2" }] }]
-        keyspaces = [{ name = "a", type = "register" }, { name = "b", type = "register", default_level = "strong" }]
+        keyspaces = [{ name = "a", type = "register", default_level = "eventual" }, { name = "b", type = "register", default_level = "strong" }]
     "#;
 
     fn open(path: &Path, now: u64) -> DefaultLevels {

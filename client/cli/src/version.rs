@@ -27,6 +27,6 @@ mod tests {
         let (commit, formats) = rest.split_once(", ").unwrap();
         let is_hash = commit.len() == 12 && commit.bytes().all(|it| it.is_ascii_hexdigit());
         assert!(is_hash || commit == "unknown", "{commit}");
-        assert_eq!(formats, "reads stored formats 1 to 6, writes format 6)");
+        assert_eq!(formats, "reads stored formats 1 to 7, writes format 7)");
     }
 }

@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(plain.command_after_error_in(CONSENT_FIELD), saved.command());
         assert_eq!(
             saved.command(),
-            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique --require-json --require-types"
+            r"hansa index create orders by-status --match /status:string --order $'/it\'s\x1b:number' --key-prefix eu/ --map-field $'' --order-unencrypted --unique"
         );
     }
 

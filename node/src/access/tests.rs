@@ -482,7 +482,7 @@ fn user_who_can_put_a_partly_hidden_register_gets_a_warning() {
         (r#"may = ["put"]"#, 1),
         (
             r#"may = ["put"], keyspace = "all", prefix = "fr/a", fields = ["a"]"#,
-            1,
+            0,
         ),
         (r#"may = ["put"], prefix = "us/""#, 0),
         (r#"may = ["put", "get"]"#, 0),
@@ -495,17 +495,12 @@ fn user_who_can_put_a_partly_hidden_register_gets_a_warning() {
 }
 
 #[test]
-fn limited_puts_and_misleading_field_grants_get_a_warning() {
+fn misleading_field_grants_get_a_warning() {
     let put = r#"{ may = ["put"], keyspace = "all", fields = ["a"] }"#;
     let get =
         |field: &str| format!(r#"{{ may = ["get"], keyspace = "all", fields = ["{field}"] }}"#);
     for (grants, expected) in [
-        (put.to_owned(), Some("erases the other fields")),
-        (format!(r#"{put}, {{ may = ["read"] }}"#), Some("erases")),
-        (
-            format!(r#"{put}, {{ may = ["read", "put"], levels = ["strong"] }}"#),
-            Some("erases"),
-        ),
+        (put.to_owned(), None),
         (format!(r#"{put}, {{ may = ["read", "put"] }}"#), None),
         (put.replace("put", "delete"), Some("`delete` has no effect")),
         (get("*"), Some("is not a pattern")),

@@ -63,7 +63,7 @@ use crate::settings::{Names, TopologySpec};
 use crate::store::{Engine, Options, Store};
 use crate::traces::Traces;
 
-/// A topology with one node in one region, and keyspaces of registers, counters, sets and distinct counts.
+/// A topology with one node in one region, and eventual keyspaces of registers, counters, sets and distinct counts.
 pub(crate) const ALONE: &str = r#"
 cluster_id = "alone"
 epoch = 3
@@ -73,16 +73,20 @@ nodes = [{ name = "only", peer_address = "127.0.0.1:1", client_address = "127.0.
 [[keyspaces]]
 name = "profiles"
 type = "register"
+default_level = "eventual"
 shards = 8
 [[keyspaces]]
 name = "stock"
 type = "counter"
+default_level = "eventual"
 [[keyspaces]]
 name = "carts"
 type = "set"
+default_level = "eventual"
 [[keyspaces]]
 name = "visitors"
 type = "distinct"
+default_level = "eventual"
 [[keyspaces]]
 name = "locks"
 type = "register"

@@ -177,7 +177,11 @@ fn topology_errors_give_the_line_and_the_field() {
             "mixing = \"mixed\"",
             "keyspaces[3].mixing",
         ),
-        ("\"strong\"", "\"quorum\"", "keyspaces[3].default_level"),
+        (
+            "shards = 16",
+            "default_level = \"quorum\"",
+            "keyspaces[3].default_level",
+        ),
         (
             "shards = 16",
             "shards = 16\nttl = \"500ms\"",
@@ -316,5 +320,5 @@ fn the_digest_covers_the_shared_settings_but_not_the_addresses() {
     }
     let text = topology().to_text().unwrap();
     let again = TopologySettings::from_text(Path::new("t"), &text).unwrap();
-    assert_eq!(again, topology());
+    assert_eq!(again.to_text().unwrap(), text);
 }

@@ -264,6 +264,6 @@ mod tests {
         let text = unwrap(None, Family::Log, b"key", record)
             .unwrap_err()
             .to_string();
-        assert!(text.starts_with("a record in column family log has format 7, but this version"));
+        assert!(text.starts_with("a record in column family log has format 8, but this version"));
     }
 }

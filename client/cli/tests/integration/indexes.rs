@@ -191,33 +191,28 @@ fn unique_index_reports_duplicates_rejects_writes_and_is_restored() {
     assert!(text_of(&home, create, 0).contains("and ready"));
     assert_eq!(json_of(&home, verify, 0)["verified"], true);
 
-    let lenient = "index create locks by-id --match /id:string --unique";
+    // These rows are older than the index, which cannot check them.
+    let by_id = "index create locks by-id --match /id:string --unique";
     let nan = r#"kv put locks json/ida {"id":"a","x":NaN} --level strong"#;
-    home.ok(&words("kv delete locks ready --level strong"));
-    home.ok(&words(nan));
-    let warned = text_of(&home, lenient, 0);
-    let strict = format!("{lenient} --require-json");
-    for part in ["1 row is not valid JSON", "json/ida", &strict] {
-        assert!(warned.contains(part), "{warned}");
+    let number = r#"kv put locks json/joe {"id":4711} --level strong"#;
+    for line in ["kv delete locks ready --level strong", nan, number] {
+        home.ok(&words(line));
     }
-    assert!(text_of(&home, &strict, 0).contains("options updated"));
-    assert!(text_of(&home, nan, 3).contains("not valid JSON"));
-    let verified = json_of(&home, "index verify locks by-id", 1);
-    assert_eq!(verified["invalid_json_rows"][0]["key"], "json/ida");
-
-    let number = r#"kv put locks json/ida {"id":4711} --level strong"#;
-    home.ok(&words(number));
-    let typed = format!("{strict} --require-types");
-    for command in [&strict, "index verify locks by-id"] {
-        let warned = text_of(&home, command, 0);
-        for part in ["1 row has a field of another type", "json/ida", &typed] {
+    let with_options = format!("{by_id} --require-json --require-types");
+    for command in [by_id, &with_options, "index verify locks by-id"] {
+        let warned = text_of(&home, command, 1);
+        for part in [
+            "1 row is not valid JSON",
+            "1 row has a field of another type",
+        ] {
             assert!(warned.contains(part), "{warned}");
         }
     }
-    assert!(text_of(&home, &typed, 0).contains("options updated"));
+    assert!(text_of(&home, nan, 3).contains("not valid JSON"));
     assert!(text_of(&home, number, 3).contains("`/id` must have the type string"));
     let verified = json_of(&home, "index verify locks by-id", 1);
-    assert_eq!(verified["wrong_type_rows"][0]["key"], "json/ida");
+    assert_eq!(verified["invalid_json_rows"][0]["key"], "json/ida");
+    assert_eq!(verified["wrong_type_rows"][0]["key"], "json/joe");
 
     let rejected = text_of(&home, "kv put users cem a@x --level strong", 3);
     for part in ["NOT_UNIQUE", "`by-email`", "applied: no", "index query"] {

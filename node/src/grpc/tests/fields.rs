@@ -30,10 +30,12 @@ const MORE_KEYSPACES: &str = r#"
 [[keyspaces]]
 name = "people"
 type = "map"
+default_level = "eventual"
 shards = 2
 [[keyspaces]]
 name = "dead"
 type = "register"
+default_level = "eventual"
 "#;
 
 const GRANTS: &str = r#"
@@ -332,6 +334,7 @@ fn map(request: Value) -> Value {
 
 /// The requests that test a method, each with a string that its reply must contain. Every method of the client port needs a case.
 fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'static str)> {
+    let unused = format!("unused-{method}-{transport:?}");
     let (email, town) = (json!({"register": "email"}), json!({"register": "town"}));
     let hidden_set = json!({"set": "friends"});
     let consumer = |keyspace: &str| format!("{keyspace}-{transport:?}");
@@ -373,8 +376,15 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 |keyspace: &str, item: Value| json!({"keyspace": keyspace, "items": [item]});
             vec![
                 (
-                    batch("profiles", json!({"key": "new", "put": PROJECTED})),
+                    batch(
+                        "profiles",
+                        json!({"key": unused, "put": PROJECTED, "expect_absent": true}),
+                    ),
                     r#""durable_regions":["here"]"#,
+                ),
+                (
+                    batch("profiles", json!({"key": "ada", "put": PROJECTED})),
+                    DENIED,
                 ),
                 (
                     batch("profiles", json!({"key": "new", "put": WHOLE})),
@@ -412,10 +422,7 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             ]
         }
         ("Kv", "Put") => vec![
-            (
-                register(json!({"key": "new", "value": PROJECTED})),
-                "header",
-            ),
+            (register(json!({"value": PROJECTED})), DENIED),
             (
                 register(json!({"value": r#"{"town":1,"MARKER":2}"#})),
                 DENIED,
@@ -436,6 +443,14 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (
                 register(json!({"key": "text", "expect_absent": true, "value": "{}"})),
                 "CONDITION_FAILED",
+            ),
+            (
+                register(json!({"key": unused, "expect_absent": true, "value": PROJECTED})),
+                "header",
+            ),
+            (
+                register(json!({"expect_etag": "a", "value": PROJECTED})),
+                DENIED,
             ),
             (register(json!({"expect_absent": true})), DENIED),
             (
@@ -459,10 +474,7 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
             (map(json!({"field": hidden_set, "add": "x"})), DENIED),
         ],
         ("Kv", "Atomic") => vec![
-            (
-                register(json!({"key": "new", "changes": [{"put": PROJECTED}]})),
-                "header",
-            ),
+            (register(json!({"changes": [{"put": PROJECTED}]})), DENIED),
             (
                 register(json!({"changes": [{"put": "{}"}, {"sort": "s", "put": WHOLE}]})),
                 DENIED,
@@ -479,7 +491,7 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                 (with(register(json!({"read": true}))), "Lyon"),
                 (narrowed, r#""value":"{}""#),
                 (
-                    with(register(json!({"key": "text", "read": true, "put": "{}"}))),
+                    with(register(json!({"key": "text", "read": true}))),
                     "NOT_JSON_OBJECT",
                 ),
                 (with(register(json!({"found": false}))), "CONDITION_FAILED"),
@@ -488,9 +500,12 @@ fn cases(service: &str, method: &str, transport: Transport) -> Vec<(Value, &'sta
                     "CONDITION_FAILED",
                 ),
                 (
-                    with(register(json!({"key": "new", "put": PROJECTED}))),
+                    with(register(
+                        json!({"key": unused, "found": false, "put": PROJECTED}),
+                    )),
                     "header",
                 ),
+                (with(register(json!({"put": PROJECTED}))), DENIED),
                 (with(register(json!({"value": WHOLE}))), DENIED),
                 (with(register(json!({"at_least": 1}))), DENIED),
                 (with(register(json!({"add": 0}))), DENIED),

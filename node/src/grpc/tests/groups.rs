@@ -201,7 +201,7 @@ async fn keep_ttl_keeps_the_expiry_of_a_stored_value_or_of_an_earlier_member() {
     commit(&node, json!([{"key": "a", "put": "5", "keep_ttl": true}])).await;
     assert_eq!(expiry().await, expires_at_ms);
 
-    commit(&node, json!([{"key": "a", "add": 1}])).await;
+    commit(&node, json!([{"key": "a", "put": "6"}])).await;
     assert_eq!(expiry().await, 0);
     commit(&node, keep(600_000)).await;
     assert_eq!(expiry().await, 0);

@@ -117,7 +117,7 @@ async fn verification_restores_an_owner_row_and_finds_a_duplicate_in_a_ready_ind
 }
 
 #[tokio::test]
-async fn require_json_can_be_added_to_a_unique_index_and_verification_counts_earlier_rows() {
+async fn a_unique_index_rejects_invalid_json_and_verification_counts_earlier_rows() {
     let node = start().await;
     let create = async |spec: Value| {
         let request = json!({"keyspace": "users", "name": "email", "create": spec});
@@ -126,16 +126,15 @@ async fn require_json_can_be_added_to_a_unique_index_and_verification_counts_ear
     };
     assert_eq!(create(spec("/email", false, true)).await, Err("INVALID"));
     assert_eq!(create(spec("value", true, true)).await, Err("INVALID"));
+    put(&node, "a", ADA).await.unwrap();
+    put(&node, "b", NAN).await.unwrap();
     for (name, unique) in [("email", true), ("plain", false)] {
         let email = spec("/email", unique, false);
         node.create_index("users", name, email).await;
     }
-    put(&node, "a", ADA).await.unwrap();
-    put(&node, "b", NAN).await.unwrap();
 
-    assert_eq!(create(spec("/email", true, true)).await, Ok(true));
+    // The option states the default.
     assert_eq!(create(spec("/email", true, true)).await, Ok(false));
-    assert_eq!(create(spec("/email", true, false)).await, Ok(false));
     assert_eq!(put(&node, "c", NAN).await, Err("INVALID"));
     for name in ["email", "plain"] {
         assert_eq!(verify(&node, name).await, (0, 1, vec![json!("b")]));
@@ -143,7 +142,7 @@ async fn require_json_can_be_added_to_a_unique_index_and_verification_counts_ear
 }
 
 #[tokio::test]
-async fn a_wrong_type_is_reported_until_it_is_corrected_and_can_be_rejected() {
+async fn a_wrong_type_is_rejected_and_an_earlier_one_is_reported_until_it_is_corrected() {
     const NUMBER: &str = r#"{"email":4711}"#;
     let node = start().await;
     let is_reported = async || {
@@ -158,16 +157,13 @@ async fn a_wrong_type_is_reported_until_it_is_corrected_and_can_be_rejected() {
         assert!(!is_reported().await);
     };
 
-    // The first row is older than the index, and the second is newer.
     put(&node, "a", NUMBER).await.unwrap();
     for (name, unique) in [("email", true), ("plain", false)] {
         node.create_index("users", name, spec("/email", unique, false))
             .await;
     }
     node.until(is_reported).await;
-    correct().await;
-    put(&node, "a", NUMBER).await.unwrap();
-    node.until(is_reported).await;
+    assert_eq!(put(&node, "b", NUMBER).await, Err("INVALID"));
     for name in ["email", "plain"] {
         assert_eq!(
             search(&node, name, "wrong_type").await,
@@ -185,10 +181,8 @@ async fn a_wrong_type_is_reported_until_it_is_corrected_and_can_be_rejected() {
             .map(|it| it["changed"] == true)
     };
     assert_eq!(create("plain", false).await, Err("INVALID"));
-    assert_eq!(create("email", true).await, Ok(true));
     assert_eq!(create("email", true).await, Ok(false));
     correct().await;
-    assert_eq!(put(&node, "b", NUMBER).await, Err("INVALID"));
     put(&node, "b", r#"{"email":null}"#).await.unwrap();
     assert!(!is_reported().await);
 }

@@ -21,6 +21,7 @@ type = "keys"
 [[keyspaces]]
 name = "patients"
 type = "register"
+default_level = "eventual"
 encrypted_by = "people"
 "#;
 

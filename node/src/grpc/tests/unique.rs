@@ -105,8 +105,8 @@ async fn unique_index_checks_every_kind_of_write() {
 
     // Rows that are not indexed do not conflict.
     for key in ["c", "d"] {
-        let malformed = json!({"keyspace": "users", "key": key, "value": "{\"email\":"});
-        call(&node, "put", &malformed).await.unwrap();
+        let without = json!({"keyspace": "users", "key": key, "value": "{}"});
+        call(&node, "put", &without).await.unwrap();
     }
     put(&node, "b", "y").await.unwrap();
     let transact = async |writes: [(&str, &str); 2]| {

@@ -91,8 +91,8 @@ impl Service {
         request_context: RequestContext<'_>,
     ) -> Result<Reply, Failure> {
         changes::allow_for_waiting(&mut body);
-        let options = repeated::options(&mut body).clone();
         let principal = self.identify(request_context.shown).await;
+        let options = repeated::options(&mut body).clone();
         let names = self.names();
         let mut index = None;
         let stretch = match &mut body {

@@ -225,7 +225,9 @@ fn settings_page_lists_every_key_that_the_parser_accepts() {
 fn settings_page_gives_the_actual_keyspace_defaults() {
     let file = r#"cluster_id = "c"
         epoch = 1
-        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] }]
+        regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" },
+                                           { name = "b", peer_address = "b:1", client_address = "b:2" },
+                                           { name = "c", peer_address = "c:1", client_address = "c:2" }] }]
         keyspaces = [{ name = "k", type = "register" }]"#;
     let described = TopologySpec::from_text(Path::new("test.toml"), file).unwrap();
     let keyspace = &described.topology.keyspaces[0];

@@ -360,7 +360,7 @@ mod tests {
         regions = [{ name = "eu", nodes = [{ name = "a", peer_address = "a:1", client_address = "a:2" }] },
                    { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
         keyspaces = [{ name = "carts.v2", type = "register", ttl = "2m" },
-                     { name = "people", type = "set", regions = ["eu"], residency = "restricted" }]"#;
+                     { name = "people", type = "set", regions = ["eu"], residency = "restricted", default_level = "eventual" }]"#;
 
     fn read(text: &str) -> TopologySpec {
         TopologySpec::from_text(Path::new("t"), text).unwrap()
@@ -490,7 +490,7 @@ mod tests {
             &read(FILE),
             &["keyspaces.carts.v2.read_only=us", "regions.us.serves=false"],
         );
-        assert_eq!(read(&first.to_text().unwrap()), first);
+        assert_eq!(read(&first.to_editable_text().unwrap()), first);
         let other_ttl = set(&first, &["keyspaces.carts.v2.ttl=1h"]);
         assert_eq!(first.drift_of(&other_ttl).len(), 1);
 
@@ -545,6 +545,6 @@ mod tests {
         assert_eq!((next.topology.epoch, changes.len()), (5, 1));
         assert_eq!(next.topology.keyspaces[..2], running.topology.keyspaces);
         assert_eq!(next.followed_by(&file).unwrap(), (next.clone(), Vec::new()));
-        assert_eq!(read(&next.to_text().unwrap()), next);
+        assert_eq!(read(&next.to_editable_text().unwrap()), next);
     }
 }

@@ -254,7 +254,7 @@ mod tests {
             more.join(", ")
         );
         let file = TopologySpec::from_text("t".as_ref(), &text).map_err(|it| it.to_string())?;
-        let again = TopologySpec::from_text("t".as_ref(), &file.to_text().unwrap());
+        let again = TopologySpec::from_text("t".as_ref(), &file.to_editable_text().unwrap());
         assert_eq!(again.as_ref(), Ok(&file));
         Ok(file.names().unwrap())
     }

@@ -94,7 +94,7 @@ mod tests {
     fn quorum_survives_the_text_form_and_cannot_change() {
         let regional =
             parse(r#"type = "register", quorum = "region", mixing = "strong_only""#).unwrap();
-        let text = regional.to_text().unwrap();
+        let text = regional.to_editable_text().unwrap();
         assert_eq!(
             TopologySpec::from_text(Path::new(""), &text).unwrap(),
             regional

@@ -71,7 +71,7 @@ async fn a_keyspace_with_a_number_above_256_works_and_survives_a_restart() {
         client.kv.put(request).await
     })
     .await;
-    assert_eq!(read(&cluster).await, (true, Level::Eventual));
+    assert_eq!(read(&cluster).await, (true, Level::Strong));
     until(async || {
         let request = v1::SetDefaultLevelRequest {
             keyspace: DRILL.to_owned(),

@@ -54,7 +54,7 @@ fn applied(names: &Names, wanted: &TopologySpec) -> Names {
 #[test]
 fn zones_in_a_file_group_the_nodes_and_survive_printing_and_parsing() {
     let file = zoned("xyxz");
-    let text = file.to_text().unwrap();
+    let text = file.to_editable_text().unwrap();
     assert_eq!(TopologySpec::from_text("t".as_ref(), &text).unwrap(), file);
     let names = file.names().unwrap();
     let zones: Vec<&[NodeId]> = names.topology().zones(RegionId(0)).collect();
@@ -65,7 +65,7 @@ fn zones_in_a_file_group_the_nodes_and_survive_printing_and_parsing() {
     assert_eq!(names.zone(NodeId(3)), Some("z"));
     let error = TopologySettings::from_text("t".as_ref(), &text).unwrap_err();
     assert!(error.to_string().contains("cannot represent"), "{error}");
-    assert!(!zoned("").to_text().unwrap().contains("zone"));
+    assert!(!zoned("").to_editable_text().unwrap().contains("zone"));
 }
 
 #[test]

@@ -5190,7 +5190,7 @@ export enum Level {
   /**
    * The request is linearizable among the requests to one region, and needs no other region. Across regions, the
    * last writer wins. A keyspace with `quorum = "region"` offers this level in place of level strong, except for
-   * change streams. It is never a default. Send a retry to the same region.
+   * change streams. Send a retry to the same region.
    *
    * @generated from enum value: LEVEL_REGIONAL = 7;
    */
