@@ -561,6 +561,13 @@ impl Service {
         max_rate: Option<NonZeroU64>,
     ) -> Result<Option<u64>, Failure> {
         let (next, given_up) = (&planned.names, &planned.given_up);
+        if let Some(known) = &known
+            && self
+                .remove_levels_of_purged(turn, known, before, next)
+                .await?
+        {
+            return Ok(None);
+        }
         let change = Change::Topology {
             topology: Arc::clone(next.topology()),
             description: planned.description.clone(),

@@ -902,8 +902,8 @@ fn a_new_default_level_applies_everywhere_and_clients_leave_a_drained_node() {
         let shown = hansa(&[&get[..], &["-o", "json"]].concat()).stdout;
         serde_json::from_slice::<Json>(&shown).unwrap()["receipt"].clone()
     };
-    assert_eq!(receipt(&ports[2])["level"], "eventual");
-    let plan = done(&["tune", "apply", "profiles", "strong", "--endpoint", &all]);
+    assert_eq!(receipt(&ports[2])["level"], "strong");
+    let plan = done(&["tune", "apply", "profiles", "eventual", "--endpoint", &all]);
     assert!(
         plan.contains("Nothing was changed") && plan.contains("--if-version 0 --yes"),
         "{plan}"
@@ -912,7 +912,7 @@ fn a_new_default_level_applies_everywhere_and_clients_leave_a_drained_node() {
         "tune",
         "apply",
         "profiles",
-        "strong",
+        "eventual",
         "--if-version",
         "0",
         "--yes",
@@ -923,7 +923,7 @@ fn a_new_default_level_applies_everywhere_and_clients_leave_a_drained_node() {
         "{applied}"
     );
     for port in &ports {
-        assert_eq!(receipt(port)["level"], "strong", "{port}");
+        assert_eq!(receipt(port)["level"], "eventual", "{port}");
     }
 
     let drained = done(&["node", "drain", "us-east-1", "--endpoint", &ports[1]]);

@@ -18,8 +18,8 @@ use crate::limits::DEFAULT_LEVELS_INTERVAL;
 use crate::service::Service;
 use crate::service::indexes::Catalog;
 use crate::service::proposals::levels::levels_in;
-use crate::service::proposals::undecided;
-use crate::settings::level_from;
+use crate::service::proposals::{ChangeTurn, undecided};
+use crate::settings::{Names, level_from};
 use crate::wire::Target;
 
 impl Service {
@@ -96,6 +96,30 @@ impl Service {
                 _ => {}
             }
         }
+    }
+
+    /// Proposes to remove the levels that were set for purged keyspaces, if `next` gives their names to new keyspaces. Returns whether
+    /// there were any.
+    pub(super) async fn remove_levels_of_purged(
+        &self,
+        turn: &mut ChangeTurn<'_>,
+        known: &Configuration,
+        before: &Names,
+        next: &Names,
+    ) -> Result<bool, Failure> {
+        let Some(levels) = levels_in(known).transpose()? else {
+            return Ok(false);
+        };
+        let created = next.keyspaces().iter().skip(before.keyspaces().len());
+        let reused = created.filter(|it| levels.level(&it.name).is_some());
+        let cleared = reused.fold(levels.clone(), |levels, it| levels.with(&it.name, None));
+        if cleared == levels {
+            return Ok(false);
+        }
+        let encoded = Catalog::of(known)?.encode_with(&cleared);
+        turn.propose(known.version, Change::DefaultLevels(encoded))
+            .await?;
+        Ok(true)
     }
 
     /// A warning for each keyspace and index that is less safe than a new one would be, unless the user has chosen that.

@@ -75,20 +75,20 @@ async fn a_keyspace_with_a_number_above_256_works_and_survives_a_restart() {
     until(async || {
         let request = v1::SetDefaultLevelRequest {
             keyspace: DRILL.to_owned(),
-            level: "strong".to_owned(),
+            level: "session".to_owned(),
             if_version: None,
         };
         let mut client = cluster.client(0).await;
         client.admin.set_default_level(request).await
     })
     .await;
-    assert_eq!(read(&cluster).await, (true, Level::Strong));
+    assert_eq!(read(&cluster).await, (true, Level::Session));
     let (metric, label) = ("hansa_operations_total", "keyspace=\"drill\"");
     until_metric(&cluster, 0, metric, label, 3).await;
 
     cluster.stop(0).await;
     cluster.restart(0).await;
-    assert_eq!(read(&cluster).await, (true, Level::Strong));
+    assert_eq!(read(&cluster).await, (true, Level::Session));
     until_metric(&cluster, 0, metric, label, 1).await;
 
     purge(&cluster, &drill).await;

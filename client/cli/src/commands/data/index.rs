@@ -101,7 +101,7 @@ async fn create(options: &KvOptions, output: Output, new: &NewIndex) -> Result<C
     let findings = Findings {
         duplicates: info.duplicates,
         omitted: omitted.into(),
-        is_unique: info.spec.as_ref().is_some_and(|it| it.unique),
+        is_unique: report::is_unique(&info),
     };
     let code = print_change(output, index, changed, &state, findings);
     if let Some(problem) = uniqueness_problem(&info) {

@@ -26,10 +26,10 @@ const LOCAL: [&str; 6] = [
 
 fn keyspaces(replicas: u8, more: &str) -> String {
     format!(
-        r#"{{ name = "plain", type = "register", shards = 2, replicas = {replicas} }},
-        {{ name = "regional", type = "register", shards = 2, replicas = {replicas}, quorum = "region", regions = ["a", "b"] }},
+        r#"{{ name = "plain", type = "register", default_level = "eventual", shards = 2, replicas = {replicas} }},
+        {{ name = "regional", type = "register", default_level = "eventual", shards = 2, replicas = {replicas}, quorum = "region", regions = ["a", "b"] }},
         {{ name = "stock", type = "quota", shards = 2, replicas = {replicas} }},
-        {{ name = "single", type = "register", shards = 4, replicas = 1 }}, {more}"#
+        {{ name = "single", type = "register", default_level = "eventual", shards = 4, replicas = 1 }}, {more}"#
     )
 }
 

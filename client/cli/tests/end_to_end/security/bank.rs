@@ -24,15 +24,15 @@ pub(crate) const FR: usize = 1;
 pub(crate) const US: usize = 2;
 
 const KEYSPACES: &str = r#"keyspaces = [
-  { name = "profiles", type = "register", shards = 2 },
+  { name = "profiles", type = "register", shards = 2, default_level = "eventual" },
   { name = "profiles-de", type = "register", shards = 2, regions = ["de", "fr"], residency = "restricted", part_of = "profiles", prefix = "de/" },
-  { name = "stock", type = "counter", shards = 2 },
+  { name = "stock", type = "counter", shards = 2, default_level = "eventual" },
   { name = "people", type = "keys", shards = 2, regions = ["de", "fr"] },
-  { name = "patients", type = "register", shards = 2, encrypted_by = "people" },
-  { name = "drafts", type = "multi", shards = 2, encrypted_by = "people" },
+  { name = "patients", type = "register", shards = 2, default_level = "eventual", encrypted_by = "people" },
+  { name = "drafts", type = "multi", shards = 2, default_level = "eventual", encrypted_by = "people" },
   { name = "accounts", type = "bundle", shards = 2, encrypted_by = "people" },
-  { name = "letters", type = "register", shards = 2 },
-  { name = "audiences", type = "set", shards = 2 },
+  { name = "letters", type = "register", shards = 2, default_level = "eventual" },
+  { name = "audiences", type = "set", shards = 2, default_level = "eventual" },
 ]"#;
 
 /// A test cluster, which runs until this value is dropped. The nodes in the home regions encrypt their stores.

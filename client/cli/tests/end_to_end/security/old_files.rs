@@ -105,7 +105,7 @@ fn a_drop_by_omission_needs_a_confirmation_and_is_reported_with_its_remedy() {
     let report = bank.run("check").1;
     let command = report
         .split("`hansa ")
-        .find(|it| it.starts_with("keyspace create"));
+        .find(|it| it.starts_with("keyspace undrop"));
     bank.ok(command.unwrap().split('`').next().unwrap());
     bank.ends(GET, 0, "paid");
     assert_eq!(
@@ -152,7 +152,7 @@ fn the_plan_shows_everything_that_an_old_file_undoes() {
         "- keyspaces.letters.ttl: 1d",
         "~ keyspaces.stock.default_level: strong -> eventual",
         "the default level of keyspace `stock` stays `session`",
-        "brings back the dropped keyspace `audiences`",
+        "hansa keyspace undrop audiences",
         "does not list node `us`",
         "the file has epoch 1, but the cluster is at epoch 3",
     ] {

@@ -198,8 +198,12 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
         "after 24 hours",
     );
     bank.until("keyspace drop stock", 0, "kept for 24 hours");
-    let create = "keyspace create stock --type counter --shards 2 --default-level session";
-    bank.ends(create, 0, "restored with its data");
+    let create = "keyspace create stock --type counter --shards 2";
+    bank.ends(create, 3, "hansa keyspace undrop stock");
+    bank.ends(GET, 3, "UNKNOWN_KEYSPACE");
+    bank.ends("keyspace undrop stock", 0, "+ keyspaces.stock");
+    bank.ends("keyspace undrop stock", 0, "nothing to change");
+    bank.ends("keyspace undrop unknown", 3, "no dropped keyspace");
     bank.ends(GET, 0, "7");
     assert_eq!(
         bank.json("keyspace create", create)["changes"],
@@ -225,7 +229,7 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
     bank.ends(
         "topology apply --set keyspaces.stock.type=set",
         3,
-        "still has data",
+        "drop stock --purge",
     );
     bank.ends(
         "topology apply --set keyspaces.profiles-de=none",
@@ -235,7 +239,8 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
 
     bank.stop(DE);
     bank.start_all();
-    apply(&bank, "topology.toml");
+    bank.ends("topology apply topology.toml", 3, "keyspace undrop stock");
+    bank.until("keyspace undrop stock", 0, "");
     bank.ends(GET, 0, "7");
     bank.ok("topology drift topology.toml");
 

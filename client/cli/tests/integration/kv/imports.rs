@@ -291,6 +291,14 @@ fn import_names_a_totals_row_before_any_write_and_can_skip_or_import_it() {
     assert_eq!(imported_by_id(table, &["--last-row", "skip"]).len(), 2);
     assert_eq!(imported_by_id(table, &["--last-row", "import"]).len(), 3);
     assert_eq!(imported_by_id(&table.replace("Total", "PEN"), &[]).len(), 3);
+
+    let with_footer = format!("{table}Average,6\n");
+    assert_rejected(&with_footer, BY_ID, &["line 4", "--lines"]);
+    assert_eq!(imported_by_id(&with_footer, &["--lines", "2-3"]).len(), 2);
+    assert_eq!(
+        imported_by_id(&with_footer.replace("12", "40"), &[]).len(),
+        4
+    );
 }
 
 #[test]

@@ -63,7 +63,7 @@ Examples:
     /// Compare an index with the rows on every node, and search for duplicates, invalid JSON and wrong types
     #[command(after_help = "\
 Exits with code 1 if a row is missing from the index on any node, if a node was not checked completely, or if a unique \
-index is still checking its rows or has duplicates. A ready index with duplicates starts a new check. Stale entries \
+index is still checking its rows, has duplicates or cannot check a row. A ready index with duplicates starts a new check. Stale entries \
 belong to no row. Queries skip them, so they are not a failure.
 
 Rows that are not valid JSON or have a field of another type are counted, and some of their keys are shown if you may \

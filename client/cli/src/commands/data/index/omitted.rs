@@ -68,7 +68,7 @@ impl OmittedRows {
     }
 
     /// Whether the index rejects writes of such rows.
-    pub(super) fn is_rejected_by(&self, index: &IndexInfo) -> bool {
+    fn is_rejected_by(&self, index: &IndexInfo) -> bool {
         index.spec.as_ref().is_some_and(|it| match self.cause {
             Cause::InvalidJson => it.require_json,
             Cause::WrongType => it.require_types,

@@ -166,14 +166,18 @@ fn found_duplicates(nodes: &[IndexVerification]) -> u64 {
     nodes.iter().map(|it| it.duplicates).sum()
 }
 
-/// The duplicates in a unique index, and the rows that queries omit. The listing may not show yet that the verification has started a
-/// check.
+pub(super) fn is_unique(index: &IndexInfo) -> bool {
+    index.spec.as_ref().is_some_and(|it| it.unique)
+}
+
+/// The reasons why the rows violate a unique index. The listing may not show yet that the verification has started a check.
 fn violations(index: &IndexInfo, nodes: &[IndexVerification]) -> Vec<String> {
     let found = duplicates_problem(index, "this verification", found_duplicates(nodes));
     let found = found.or_else(|| outdated_check(index, nodes));
     let mut all = Vec::from_iter(found.or_else(|| uniqueness_problem(index)));
     let omitted = OmittedRows::of(nodes);
-    all.extend(omitted.iter().filter_map(|it| it.problem(index)));
+    let unchecked = omitted.iter().filter(|_| is_unique(index));
+    all.extend(unchecked.filter_map(|it| it.problem(index)));
     all
 }
 
@@ -242,7 +246,16 @@ pub(super) fn verification(
         ];
         output.report(&head, &nodes.iter().map(row).collect::<Vec<_>>())
     };
+    for rows in &omitted {
+        let plain = index.filter(|it| !is_unique(it));
+        if let Some(problem) = plain.and_then(|it| rows.problem(it)) {
+            output.remark(&format!("warning: {problem}"));
+        }
+    }
     let (remark, code) = match problems.is_empty() {
+        true if omitted.iter().any(|it| it.count > 0) => {
+            ("every node has indexed the other rows".to_owned(), Code::Ok)
+        }
         true => ("the index is complete on every node".to_owned(), Code::Ok),
         false => (problems.join("\n"), Code::No),
     };
@@ -270,8 +283,8 @@ mod tests {
     }
 
     #[test]
-    fn verification_fails_for_duplicates_of_a_ready_index_and_for_omitted_rows() {
-        let index = IndexInfo {
+    fn verification_fails_for_duplicates_of_a_ready_index_and_for_unchecked_rows() {
+        let mut index = IndexInfo {
             ready: true,
             ..IndexInfo::default()
         };
@@ -281,8 +294,9 @@ mod tests {
             invalid_json_sorts: vec!["7".into()],
             ..IndexVerification::default()
         }];
-        assert_eq!(violations(&index, &nodes).len(), 1);
+        assert!(violations(&index, &nodes).is_empty());
         nodes[0].duplicates = 3;
+        index.spec.get_or_insert_default().unique = true;
         let found = violations(&index, &nodes);
         assert!(found[0].contains("found 3 duplicates"), "{found:?}");
         assert!(found[1].starts_with("2 rows are not valid JSON"));

@@ -22,7 +22,8 @@ fn killed_cluster_of_release_0_4_finishes_its_work() {
     check_rebalancing(&bank);
     check_transactions(&bank);
     check_orders(&bank);
-    bank.until("check", 0, "nodes=4;");
+    bank.until("check", 1, "nodes=4;");
+    release::until_healthy(&bank);
 }
 
 fn check_rebalancing(bank: &Bank) {

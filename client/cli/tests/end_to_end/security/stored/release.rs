@@ -46,6 +46,21 @@ pub(super) fn open(
     bank
 }
 
+/// Waits until `hansa check` reports only the weak defaults of the earlier release.
+pub(super) fn until_healthy(bank: &Bank) {
+    let weak = [
+        "name no level",
+        "have the nodes for",
+        "that it cannot check",
+    ];
+    wait_until(|| {
+        let (code, report) = bank.run("check");
+        let mut findings = report.lines().filter(|it| it.starts_with("WARNING:"));
+        let are_weak = findings.all(|line| weak.iter().any(|it| line.contains(it)));
+        (code <= 1 && are_weak).then_some(()).ok_or(report)
+    });
+}
+
 /// Unpacks an archive, and writes the settings of its nodes. `names` begins with [`NAMES`], and a name's position selects its ports.
 pub(super) fn unpack(archive: &str, names: &[&str]) -> Bank {
     let bank = Bank::planned("release", "off");

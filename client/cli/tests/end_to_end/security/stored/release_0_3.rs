@@ -10,7 +10,8 @@ use crate::security::bank::{Bank, wait_until};
 
 #[test]
 fn data_of_release_0_3_is_readable_and_usable() {
-    let mut bank = release::open("release_0_3.tar.gz", check_local_data, (0, ""));
+    let mut bank = release::open("release_0_3.tar.gz", check_local_data, (1, "name no level"));
+    release::until_healthy(&bank);
     check_access_rules(&bank);
     let dynamodb = DynamoDb::new(&bank);
     check_items(&dynamodb);

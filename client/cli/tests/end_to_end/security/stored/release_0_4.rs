@@ -73,7 +73,7 @@ fn check_dropped_keyspace(bank: &Bank) {
         json!({"drafts": 1_735_776_004_958_u64})
     );
     bank.ends("kv get drafts ada", 3, "no such keyspace");
-    bank.ok("keyspace create drafts --type register --shards 1");
+    bank.ok("keyspace undrop drafts");
     bank.until("kv get drafts ada --level strong", 0, "unsent");
 }
 
@@ -129,7 +129,7 @@ fn check_unique_index(bank: &Bank) {
         ));
     }
     bank.until("index verify users by-email", 0, "");
-    bank.until("check", 0, "");
+    release::until_healthy(bank);
 }
 
 fn check_consumer(bank: &Bank) {

@@ -71,8 +71,16 @@ fn check_keyspaces(bank: &Bank) {
     assert_eq!(merge["finished_ms"], 1_735_689_603_468_u64);
 }
 
-/// `by-phone` was created with `--require-json` and `--require-types`, and `by-email` without them. Both reject uncheckable rows.
+/// `by-phone` was created with `--require-json` and `--require-types`, and `by-email` without them.
 fn check_unique_indexes(bank: &Bank) {
+    // The upgrade leaves `by-email` as it was, and names the command that makes it strict.
+    let report = bank.ends("check", 1, "accepts writes that it cannot check");
+    let mut quoted = report.split('`');
+    let command = quoted.find_map(|it| it.strip_prefix("hansa index create users by-email"));
+    let command = format!("index create users by-email{}", command.unwrap());
+    bank.ends(&command, 1, "options updated");
+    assert!(!bank.run("check").1.contains("accepts writes"));
+
     for (key, field, taken) in [
         ("phone/eva", "phone", r#""123""#),
         ("mail/eva", "email", r#""ada@example.com""#),

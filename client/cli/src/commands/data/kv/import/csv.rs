@@ -6,7 +6,7 @@
 //! 2. `rows.rs`: splits lines into rows and cells, with or without quoting.
 //! 3. `header.rs`: finds the header, the separator and the selected columns.
 //! 4. `cell.rs`: interprets numbers, whose spelling depends on the locale.
-//! 5. `totals.rs`: recognizes a totals row at the end.
+//! 5. `totals.rs`: recognizes totals rows.
 //! 6. This file: builds a write from each row.
 
 mod cell;
@@ -95,16 +95,25 @@ impl CsvReader {
         Ok(None)
     }
 
-    /// Converts the last row, unless it appears to hold the totals of the other rows.
-    fn write_unless_totals(&self, row: &Row) -> Result<Write, String> {
-        if self.totals.is_totals_row(row) {
+    /// Converts a row, unless it appears to hold the totals of the earlier rows.
+    fn write_unless_totals(&self, row: &Row, is_last: bool) -> Result<Write, String> {
+        if self.totals.is_totals_row(row, is_last) {
             let texts: Vec<&str> = row.cells.iter().map(|cell| cell.text.as_str()).collect();
             let text = texts.join(char::from(self.header.separator).to_string().as_str());
             let shown: String = text.chars().take(SHOWN_CHARS_MAX).collect();
-            return Err(format!(
-                "the last row, `{shown}`, looks like a totals row: use --last-row skip to leave it \
-                 out, or --last-row import if it is a record"
-            ));
+            return Err(match is_last {
+                true => format!(
+                    "the last row, `{shown}`, looks like a totals row: use --last-row skip to leave it out, or --last-row import if it \
+                     is a record"
+                ),
+                false => format!(
+                    "the row `{shown}` looks like a totals row: select the lines of the records with --lines, or use --last-row import \
+                     if it is a record"
+                ),
+            });
+        }
+        if !is_last {
+            return self.write(row);
         }
         let key = row.cells.get(self.columns.key);
         self.write(row).map_err(|what| match key {
@@ -223,13 +232,10 @@ impl Iterator for CsvReader {
         self.ahead = self.read_row().transpose();
         let write = match (self.last_row, self.ahead.is_none()) {
             (Some(LastRow::Skip), true) => return None,
-            (Some(_), _) => self.write(&row),
-            (None, true) => self.write_unless_totals(&row),
-            (None, false) => {
-                self.totals.add(&row);
-                self.write(&row)
-            }
+            (Some(LastRow::Import), _) => self.write(&row),
+            (_, is_last) => self.write_unless_totals(&row, is_last),
         };
+        self.totals.add(&row);
         Some((row.line, write))
     }
 }

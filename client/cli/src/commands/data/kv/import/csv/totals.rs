@@ -1,4 +1,4 @@
-//! Recognizes the totals row at the end of a spreadsheet.
+//! Recognizes the totals rows of a spreadsheet.
 //!
 //! One sign is rarely enough, because a company can be called Total, and 30 can follow 10 and 20. The signs are a label, a cell that is
 //! the sum of its column, and an *odd* cell: a blank cell in a column that is always filled, or text in a column of numbers.
@@ -120,7 +120,7 @@ struct Column {
     sums: [Sum; 2],
 }
 
-/// A summary of the rows above the last row.
+/// A summary of the rows that have been read.
 pub(super) struct Totals {
     columns: Vec<Column>,
     rows: u64,
@@ -150,9 +150,13 @@ impl Totals {
         }
     }
 
-    /// Whether `row` looks like the totals of the added rows.
-    pub(super) fn is_totals_row(&self, row: &Row) -> bool {
+    /// Whether `row` looks like the totals of the added rows. A row above the last needs a label and a sum, because a long file has many
+    /// chances for a coincidence.
+    pub(super) fn is_totals_row(&self, row: &Row, is_last: bool) -> bool {
         let first = row.cells.iter().position(|it| !it.is_blank());
+        if !is_last && first.is_none_or(|at| Label::of(&row.cells[at].text, true) < Label::Total) {
+            return false;
+        }
         let (mut label, mut addends) = (Label::Absent, 0_u64);
         let (mut is_odd, mut has_number, mut has_rounded_sum) = (false, false, false);
         for (at, column) in self.columns.iter().enumerate() {
@@ -175,6 +179,7 @@ impl Totals {
         }
         let is_labeled_total = match label {
             Label::Absent => false,
+            _ if !is_last => has_rounded_sum,
             Label::Mention => has_rounded_sum,
             Label::Total => has_rounded_sum || addends > 0 || (has_number && is_odd),
             Label::GrandTotal => has_number,
@@ -217,7 +222,7 @@ mod tests {
         for row in above {
             totals.add(row);
         }
-        totals.is_totals_row(last)
+        totals.is_totals_row(last, true)
     }
 
     #[test]
