@@ -107,9 +107,7 @@ fn indexes_and_strong_scans_work_across_regions() {
     assert_eq!(keys(here, &format!("{query} {before_ten}")), ["9", "8"]);
     let ninth = described("query", "orders by-status open --order 9");
     assert_eq!(ninth["rows"][0]["key"], "9");
-    // Queries omit the row `malformed`, so the verification fails.
-    let verify = format!("index verify orders by-status --endpoint {here}");
-    let verified = json_of(&cluster, &verify, 1);
+    let verified = described("verify", "orders by-status");
     assert_eq!(verified["invalid_json_rows"][0]["key"], "malformed");
     let nodes = verified["nodes"].as_array().unwrap();
     assert!(

@@ -88,7 +88,7 @@ async fn atomic_write_is_rejected_if_any_change_is_rejected() {
     let big = || Put(vec![7; 600_000].into());
     let many: Vec<String> = (0..101).map(|n| n.to_string()).collect();
     let many: Vec<(&str, Change)> = many.iter().map(|n| (&n[..], Put("1".into()))).collect();
-    let mut strong = atomic("profiles", std::slice::from_ref(&good));
+    let mut strong = atomic("stock", &[("debt", Increment(1))]);
     strong.options = at(Level::Strong);
     let mut locks = atomic("locks", std::slice::from_ref(&good));
     locks.options = at(Level::Eventual);

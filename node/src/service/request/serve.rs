@@ -84,115 +84,121 @@ impl Call<'_> {
 }
 
 impl Service {
-    /// Serves a request.
-    pub(crate) async fn serve(
+    /// Serves a request. An `async fn` would keep another copy of the body in the future.
+    pub(crate) fn serve(
         self: &Arc<Service>,
         mut body: RequestBody,
         request_context: RequestContext<'_>,
-    ) -> Result<Reply, Failure> {
+    ) -> impl Future<Output = Result<Reply, Failure>> {
         changes::allow_for_waiting(&mut body);
-        let principal = self.identify(request_context.shown).await;
-        let options = repeated::options(&mut body).clone();
-        let names = self.names();
-        let mut index = None;
-        let stretch = match &mut body {
-            RequestBody::QueryIndex(query) => {
-                let routed = self.route_index_query(&names, query);
-                routed.map(|(queried, cursor)| {
-                    // Box the index, so that it does not enlarge the future of every request.
-                    index = Some(Box::new(queried));
-                    cursor
-                })
-            }
-            other => parts::route(&names, other),
-        };
-        let request = self.describe_request(&names, &body, options);
-        let (command, id, options) = (request.command, request.keyspace, request.options.as_ref());
-        let mut within = request_context.within;
-        let call = Call {
-            principal: &principal,
-            names: &names,
-            request: &request,
-            index: index.as_deref(),
-            context: &request_context,
-        };
-        let served = async {
-            self.authorize_call(&call, &body)?;
-            if let Some(options) = repeated::options(&mut body) {
-                self.continue_session(&mut options.session_token, id)?;
-            }
-            if request_context.batch_capacity.is_none() {
-                self.assign_first_node(repeated::options(&mut body), request.needs_quorum())?;
-            }
-            let known = known_etag(command, options)?;
-            let (stretch, hides_total) = (stretch?, self.hides_total(&principal, id, &body));
-            if request.needs_quorum() {
-                self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
-                    .await;
-            }
-            let awaited = request.awaited();
-            if awaited != Awaited::Nothing
-                && let Some(memory) = RequestMemory::current()
-                && !memory.try_set_aside(awaited)
-            {
-                let options = repeated::options(&mut body);
-                Box::pin(self.wait_to_set_aside(&memory, awaited, options, &mut within)).await?;
-            }
-            let mut place = None;
-            // Requests that wait for changes have their own limit.
-            if awaited != Awaited::Nothing
-                && !command.waits()
-                && let Some(places) = request_context.remote_places
-            {
-                place = places.try_take();
-                if place.is_none() {
+        async move {
+            let principal = self.identify(request_context.shown).await;
+            let options = repeated::options(&mut body).clone();
+            let names = self.names();
+            let mut index = None;
+            let stretch = match &mut body {
+                RequestBody::QueryIndex(query) => {
+                    let routed = self.route_index_query(&names, query);
+                    routed.map(|(queried, cursor)| {
+                        // Box the index, so that it does not enlarge the future of every request.
+                        index = Some(Box::new(queried));
+                        cursor
+                    })
+                }
+                other => parts::route(&names, other),
+            };
+            let request = self.describe_request(&names, &body, options);
+            let (command, id, options) =
+                (request.command, request.keyspace, request.options.as_ref());
+            let mut within = request_context.within;
+            let call = Call {
+                principal: &principal,
+                names: &names,
+                request: &request,
+                index: index.as_deref(),
+                context: &request_context,
+            };
+            let served = async {
+                self.authorize_call(&call, &body)?;
+                if let Some(options) = repeated::options(&mut body) {
+                    self.continue_session(&mut options.session_token, id)?;
+                }
+                if request_context.batch_capacity.is_none() {
+                    self.assign_first_node(repeated::options(&mut body), request.needs_quorum())?;
+                }
+                let known = known_etag(command, options)?;
+                let (stretch, hides_total) = (stretch?, self.hides_total(&principal, id, &body));
+                if request.needs_quorum() {
+                    self.wait_for_quorum_after_startup(repeated::options(&mut body), &mut within)
+                        .await;
+                }
+                let awaited = request.awaited();
+                if awaited != Awaited::Nothing
+                    && let Some(memory) = RequestMemory::current()
+                    && !memory.try_set_aside(awaited)
+                {
                     let options = repeated::options(&mut body);
-                    place =
-                        Some(Box::pin(self.wait_for_place(places, options, &mut within)).await?);
+                    Box::pin(self.wait_to_set_aside(&memory, awaited, options, &mut within))
+                        .await?;
                 }
-            }
-            let read = ChargedRead::begin(command, &body);
-            let mut result = self.run_call(&call, body, within).await;
-            if let Some(read) = read
-                && let Some(needed) = read.shortfall(&result)
-            {
-                drop(result);
-                result = Box::pin(self.repeat_read(&call, read, needed, within)).await;
-            }
-            let mut reply = result.map_err(|failure| self.blame_request_id(failure, options))?;
-            if let Some(place) = place {
-                place.succeed();
-            }
-            match (&mut reply, stretch) {
-                (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
-                (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),
-                (Reply::Update(update), _) if hides_total => update.total = None,
-                (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
-                _ => {}
-            }
-            if command != Command::Consumers
-                && let Some((id, header)) = id.zip(header_of(&mut reply))
-            {
-                regional::name_level(&names, id, header);
-            }
-            Ok(reply)
-        };
-        // Pin the future here. If passed by value, it would be stored twice in each wrapping future, and be copied for every request.
-        let served = pin!(served);
-        let ending = OutcomeGuard::of(|outcome| {
-            // A batch that ends with `ok` may have had all items of a part rejected. It counts those items itself.
-            if command != Command::BatchWrite || outcome != "ok" {
-                for keyspace in &request.further {
-                    self.count(&principal, command.name(), Some(*keyspace), outcome);
+                let mut place = None;
+                // Requests that wait for changes have their own limit.
+                if awaited != Awaited::Nothing
+                    && !command.waits()
+                    && let Some(places) = request_context.remote_places
+                {
+                    place = places.try_take();
+                    if place.is_none() {
+                        let options = repeated::options(&mut body);
+                        place = Some(
+                            Box::pin(self.wait_for_place(places, options, &mut within)).await?,
+                        );
+                    }
                 }
+                let read = ChargedRead::begin(command, &body);
+                let mut result = self.run_call(&call, body, within).await;
+                if let Some(read) = read
+                    && let Some(needed) = read.shortfall(&result)
+                {
+                    drop(result);
+                    result = Box::pin(self.repeat_read(&call, read, needed, within)).await;
+                }
+                let mut reply =
+                    result.map_err(|failure| self.blame_request_id(failure, options))?;
+                if let Some(place) = place {
+                    place.succeed();
+                }
+                match (&mut reply, stretch) {
+                    (Reply::Scan(page), Some(stretch)) => stretch.continue_scan(page),
+                    (Reply::QueryIndex(page), Some(stretch)) => stretch.continue_query(page),
+                    (Reply::Update(update), _) if hides_total => update.total = None,
+                    (Reply::Get(row), _) if known == Some(&row.etag) => row.content = None,
+                    _ => {}
+                }
+                if command != Command::Consumers
+                    && let Some((id, header)) = id.zip(header_of(&mut reply))
+                {
+                    regional::name_level(&names, id, header);
+                }
+                Ok(reply)
+            };
+            // Pin the future here. If passed by value, it would be stored twice in each wrapping future, and be copied for every request.
+            let served = pin!(served);
+            let ending = OutcomeGuard::of(|outcome| {
+                // A batch that ends with `ok` may have had all items of a part rejected. It counts those items itself.
+                if command != Command::BatchWrite || outcome != "ok" {
+                    for keyspace in &request.further {
+                        self.count(&principal, command.name(), Some(*keyspace), outcome);
+                    }
+                }
+            });
+            let mut result = principal.caller.scope(self.admitted(&call, served)).await;
+            if let Err(failure) = &mut result {
+                self.explain_stuck_locks(failure, request.keyspaces());
             }
-        });
-        let mut result = principal.caller.scope(self.admitted(&call, served)).await;
-        if let Err(failure) = &mut result {
-            self.explain_stuck_locks(failure, request.keyspaces());
+            ending.with(&result);
+            result
         }
-        ending.with(&result);
-        result
     }
 
     /// Checks the caller's permissions and rate limit, and that the keyspaces offer the level in this region.

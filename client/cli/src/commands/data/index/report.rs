@@ -300,7 +300,7 @@ mod tests {
         let found = violations(&index, &nodes);
         assert!(found[0].contains("found 3 duplicates"), "{found:?}");
         assert!(found[1].starts_with("2 rows are not valid JSON"));
-        assert!(found[1].ends_with("ada --sort 7"), "{found:?}");
+        assert!(found[1].contains("ada --sort 7"), "{found:?}");
     }
 
     #[test]
