@@ -223,18 +223,20 @@ fn start_next_with_new_store(dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Makes the next startup of a stopped node give `count` keyspaces the earlier defaults. If that changes their replicas, the node needs a
-/// new store. It then returns `false` and changes nothing if it has already stored data.
+/// Makes the next startup of a stopped node give `count` keyspaces the earlier defaults. If that changes their replicas, the store moves
+/// to a quarantine directory. Returns whether that store has data.
 pub(crate) fn adopt_earlier_defaults(
     dir: &Path,
     store: &dyn Store,
     count: usize,
     changes_replicas: bool,
 ) -> io::Result<bool> {
-    if changes_replicas && !(holds_nothing(store)? && start_next_with_new_store(dir)?) {
-        return Ok(false);
+    if changes_replicas {
+        remove_copies(dir)?;
+        start_next_with_new_store(dir)?;
     }
-    earlier_defaults::record(dir, count).map(|()| true)
+    earlier_defaults::record(dir, count)?;
+    Ok(changes_replicas && !holds_nothing(store)?)
 }
 
 /// Applies each new configuration to a running node. No other task updates `LiveNames`, the shared handle to the node's current topology.

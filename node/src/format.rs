@@ -32,6 +32,11 @@ pub fn newest() -> u8 {
     }
 }
 
+/// Whether a node writes this format only after the whole cluster has agreed on it.
+pub(crate) fn is_permanent(format: u32) -> bool {
+    format >= u32::from(hansa_consistency::configuration::FORMAT_3)
+}
+
 /// The error message for a request that needs a capability which the cluster does not allow yet.
 pub(crate) fn upgrade_needed(capability: Capability) -> String {
     upgrade_needed_for(capability.description(), capability)

@@ -816,27 +816,27 @@ async fn take_offered(
 ) -> Result<(), ServeError> {
     let dir = settings.data_dir.clone();
     let take = move || -> io::Result<()> {
-        let is_taken = match offer {
-            Offer::FileConflicts(theirs) => configuration::begin_anew(&dir, &*store, &theirs)?,
+        let has_served_alone = match offer {
+            Offer::FileConflicts(theirs) => {
+                if !configuration::begin_anew(&dir, &*store, &theirs)? {
+                    tracing::error!(
+                        "this node has data that was written with a topology different from the cluster's; export the data, then \
+                         start the node with an empty data directory"
+                    );
+                }
+                false
+            }
+            Offer::StoreReplaced(theirs) => configuration::abandon_store(&dir, &*store, &theirs)?,
             Offer::EarlierDefaults {
                 count,
                 changes_replicas,
             } => configuration::adopt_earlier_defaults(&dir, &*store, count, changes_replicas)?,
-            Offer::StoreReplaced(theirs) => {
-                if configuration::abandon_store(&dir, &*store, &theirs)? {
-                    tracing::error!(
-                        "this node lost its data and started with an outdated topology file, so it ran as a separate cluster; it now \
-                         recovers from its peers. Any writes that it accepted since then are not in the cluster, and stay in the newest \
-                         quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
-                    );
-                }
-                true
-            }
         };
-        if !is_taken {
+        if has_served_alone {
             tracing::error!(
-                "this node has data that was written with a topology different from the cluster's; export the data, then start the node \
-                 with an empty data directory"
+                "this node lost its data and started with an outdated topology file, so it ran as a separate cluster; it now \
+                 recovers from its peers. Any writes that it accepted since then are not in the cluster, and stay in the newest \
+                 quarantine-* directory; save them with `hansa salvage --from`, and update the topology file"
             );
         }
         Ok(())

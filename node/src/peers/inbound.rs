@@ -609,8 +609,7 @@ impl Peer for PeerService {
             self.service.note_same_file(*peer, is_peer_waiting);
         }
         if let (Err(HelloError::OtherTopology { .. }), Ok(())) = (&peer, &identity) {
-            self.service
-                .offer_defaults(&hello.topology_digest, &hello.layout);
+            self.service.offer_defaults(&hello);
         }
         let is_joining = self.service.is_joining();
         let conflicts = (peer == Err(HelloError::OtherLayout) || (is_joining && peer.is_ok()))

@@ -51,7 +51,10 @@ fn a_new_disk_and_an_appended_keyspace_do_not_change_the_keyspaces_of_release_0_
         bank.stop(node);
     }
     std::fs::remove_dir_all(bank.path(NAMES[US])).unwrap();
-    for node in [US, DE, FR] {
+    // The empty node takes a write before it knows the cluster's replicas.
+    bank.start(US);
+    bank.run("kv put notes early x --level eventual --timeout 1s @us");
+    for node in [DE, FR] {
         bank.start(node);
     }
 
