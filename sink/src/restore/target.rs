@@ -300,7 +300,7 @@ mod tests {
         );
         assert!(created(&keyspace(&["de", "fr"], true), "").contains("restricted to de, fr"));
         let advice = created(&keyspace(&["de"], false), "k");
-        assert!(advice.contains("create the keyspace again") && !advice.contains("purge"));
+        assert!(advice.contains("hansa keyspace undrop") && !advice.contains("purge"));
     }
 
     #[test]

@@ -65,7 +65,7 @@ fn an_invalid_configuration_reports_the_fix_and_shows_no_secret() {
         ("\"1h\"", "\"soon\"", "from 1s to 12h"),
         ("by = \"key\"", "by = \"town\"", "value.FIELD"),
         ("alerts =", "every =", "set either"),
-        ("logins/", "", "its own alerts"),
+        (", key_prefix = \"logins/\"", "", "its own alerts"),
     ] {
         let said = refusal(&good.replace(right, wrong), "run file");
         assert!(
@@ -160,7 +160,7 @@ fn an_invalid_topic_reports_the_fix_and_shows_no_secret() {
         ("#more", "kafka.retries = 0", "`retries` must be"),
         (
             "\"orders/\"",
-            "'', match = { a = 1 }",
+            "'orders/', match = { a = 1 }",
             "`match` does not apply to Kafka",
         ),
     ];

@@ -292,7 +292,7 @@ async fn restore_and_undo_bring_back_every_type() {
     let set_link = async |state| links.set_link("ap-northeast", state, both).await.unwrap();
     set_link(LinkState::Cut).await;
     world.shell(&format!(
-        "hansa kv put register row/0101 later {far} && hansa kv put register strong later {far}"
+        "hansa kv put register row/0101 later {far} --level eventual && hansa kv put register strong later {far} --level eventual"
     ));
     let done = "done: put back 200 rows, removed 1 row";
     check(&world, 0, format!("{} --yes", undo("register")), done);
