@@ -78,6 +78,8 @@ struct NodeTopology {
     store_bytes: u64,
     /// The reason why the disk does not accept writes, or an empty string.
     disk_trouble: String,
+    /// The stored format that the node writes, or 0 if it is unknown.
+    stored_format: u32,
     dropped: Vec<DroppedKeyspace>,
     /// The keyspaces that hold DynamoDB tables or their definitions, if the node serves that API.
     table_keyspaces: Vec<String>,
@@ -211,6 +213,7 @@ impl RunningTopology {
                 moving: reply.moving.clone(),
                 store_bytes: reply.store_bytes,
                 disk_trouble: status.map(|it| it.disk_trouble.clone()).unwrap_or_default(),
+                stored_format: status.map_or(0, |it| it.stored_format),
                 absent: reply.absent.clone(),
                 dropped: reply.dropped.clone(),
                 table_keyspaces: reply.table_keyspaces.clone(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_consistency::configuration::{FORMAT_5, FORMAT_6};
+use hansa_consistency::configuration::{FORMAT_5, FORMAT_7};
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 
 use super::{Selection, add_workloads, clear_folders, plan};
@@ -86,10 +86,10 @@ async fn upgrade(run: &mut Run, selection: &Selection) -> Result<()> {
     for step in &before {
         play(run, step, FORMAT_5).await?;
     }
-    play(run, &switch, FORMAT_6).await?;
+    play(run, &switch, FORMAT_7).await?;
     // Each node must recover from a store that both versions have written.
     for region in 0..REGIONS {
-        play(run, &Step::of([Op::Crash(region)]), FORMAT_6).await?;
+        play(run, &Step::of([Op::Crash(region)]), FORMAT_7).await?;
     }
     let began = Instant::now();
     run.finish().await.print("Finish", began)

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hansa_client::admin::ApplyTopologyRequest;
+use hansa_consistency::unstable::Capability;
 use hansa_node::settings::{Span, UNDROP, is_name};
 
 use super::{NodeTopology, RunningTopology, TargetTopology, apply};
@@ -184,12 +185,19 @@ pub(crate) async fn ensure_strong_registers(
     };
     commit(reach, waiting, output, |current| {
         let mut all = KeyspaceChange::default();
+        let allows = |it: Capability| it.is_in(current.stored_format);
+        let lacks_regional_default =
+            allows(Capability::RegionalKeyspaces) && !allows(Capability::RegionalDefault);
         for (name, quorum, shards) in keyspaces {
+            // The DynamoDB API names the level of each request, so it need not wait for the end of an upgrade.
+            let needs_level = lacks_regional_default
+                && *quorum == "region"
+                && !current.described.has_keyspace(name);
             let args = CreateKeyspaceArgs {
                 name: (*name).to_owned(),
                 value_type: "register".to_owned(),
                 ttl: None,
-                default_level: None,
+                default_level: needs_level.then(|| "session".to_owned()),
                 mixing: Some("strong_only".to_owned()),
                 quorum: Some((*quorum).to_owned()),
                 regions: None,
