@@ -716,9 +716,11 @@ fn sink(root: &Path, scope: Scope) -> anyhow::Result<bool> {
 }
 
 fn boto3(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    sampled_script(root, scope, "node/dynamodb/ci", "--skip", |_| {
-        "slow".to_owned()
-    })
+    let arguments = match scope {
+        Scope::Commit(_) => &["--binary", HANSA, "--skip", "slow"],
+        Scope::Full => BINARY,
+    };
+    script(root, "node/dynamodb/ci", arguments)
 }
 
 fn python(root: &Path, scope: Scope) -> anyhow::Result<bool> {
