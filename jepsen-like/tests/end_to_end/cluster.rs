@@ -384,7 +384,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
     };
     for (turn, node) in (1..).zip(0..3) {
         until("the format of this version is written", async || {
-            [written(&target, 0).await, written(&target, 2).await] == [Some(6); 2]
+            [written(&target, 0).await, written(&target, 2).await] == [Some(7); 2]
         })
         .await;
         becomes(&mut target, node, Program::Next).await;
@@ -393,7 +393,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
     }
     until("the next format is written", async || {
         let all = [0, 1, 2].map(|node| written(&target, node));
-        futures_util::future::join_all(all).await == [Some(7); 3]
+        futures_util::future::join_all(all).await == [Some(8); 3]
     })
     .await;
     one_of_each(&mut scribe, 4).await;
@@ -405,7 +405,7 @@ async fn a_new_format_is_written_once_all_nodes_support_it_and_prevents_downgrad
         !deaths.is_empty()
     })
     .await;
-    let told = "has format 7, but this version of Hansa reads formats up to 6";
+    let told = "has format 8, but this version of Hansa reads formats up to 7";
     assert!(deaths[0].contains("exit status: 3"), "{deaths:?}");
     assert!(deaths[0].contains(told), "{deaths:?}");
     // Nothing was touched.

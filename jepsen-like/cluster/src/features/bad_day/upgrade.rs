@@ -27,7 +27,7 @@ fn deploy(version: Version, nodes: &[NodeIndex]) -> Step {
     Step::of([Op::Deploy(version, nodes.to_vec())]).lasting(Duration::ZERO)
 }
 
-/// Returns the steps after each of which the cluster must still write format 5, and the step that switches it to format 6.
+/// Returns the steps after each of which the cluster must still write format 5, and the step that switches it to format 7.
 fn steps() -> (Vec<Step>, Step) {
     use Version::{Current, Earlier};
     let limited = Version::Limited(FORMAT_5);
