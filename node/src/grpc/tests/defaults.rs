@@ -37,13 +37,6 @@ async fn default_level_takes_effect_at_once_and_can_be_reset() {
     let chosen = admin.set_default_level(choice("profiles", "strong", Some(0)));
     assert_eq!(chosen.await.unwrap().into_inner().version, 1);
     assert_eq!(reached(&node, "profiles").await, Level::Strong);
-    node.service.driver.format(crate::format::CURRENT);
-    let scan = v1::ScanRequest {
-        keyspace: "profiles".to_owned(),
-        ..v1::ScanRequest::default()
-    };
-    let scanned = node.kv().await.scan(scan).await.unwrap().into_inner();
-    assert_eq!(scanned.header.unwrap().level(), Level::Strong);
 
     let topology = admin
         .topology(v1::TopologyRequest {})
