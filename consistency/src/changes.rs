@@ -73,9 +73,8 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::{Change, Entry, Record};
 use crate::replica::{Resolved, damaged, found};
-use crate::request::Found;
+use crate::request::{Answer, Found};
 use crate::session::{Context, Writer};
-use crate::unstable::Answer;
 use crate::value::State;
 use crate::version::{Ballot, Stamp};
 

@@ -16,12 +16,14 @@
 //!   resumes at the bound, so it never issues a timestamp twice.
 
 mod map;
+mod status;
 
 use std::time::Duration;
 
 use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_RESERVE_MS};
 
 pub(crate) use map::ClockMap;
+pub use status::{ClockReport, JumpSchedule, TimeStatus};
 
 /// The current time, which the caller provides for each *step* (the handling of one event).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -1,186 +1,86 @@
-//! The rare code paths that a replica reports while it handles an event.
-//!
-//! In these descriptions, a *batch* is the strong operations on one row that a node proposes together. That node is the batch's
-//! *coordinator*. A *vote* is a Paxos promise or acceptance, and a value is *chosen* once a quorum has accepted it.
+//! The outputs of a *step*, in which a replica handles one event. The caller (the *driver*) executes them in order, and holds back messages
+//! and replies as `durability.rs` requires. The *store sequence* is a counter that increases as the node writes. The *sequence file* holds
+//! a copy of it outside the store, which reveals a store that has lost its newest writes.
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::Effect;
+mod note;
 
-/// Rare code paths. Metrics count them, and the test harness uses them to check that a run reached a path.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-pub enum Note {
-    /// A strong read found a value that was not proven to be chosen, and sent it to the acceptors again.
-    ReadHelped,
-    /// A proposal merged eventual writes into a strong value.
-    Absorbed,
-    /// A batch was chosen in one round trip, because a *delegate* executed it: a replica in another region that acts for the
-    /// coordinator.
-    Delegated,
-    /// A batch skipped the prepare phase, because the acceptors had already promised its ballot during the previous batch.
-    BallotKept,
-    /// A delegate (see `Delegated`) did not respond in time, so this node temporarily uses other replicas as delegates.
-    DelegateShunned,
-    /// This node proposed another coordinator's batch together with its own, and the proposal was chosen.
-    Combined,
-    /// A proposal was rejected because of a higher ballot.
-    Nacked,
-    /// A retried request received the recorded outcome of its request ID.
-    RequestRecalled,
-    /// A session request was forwarded to another region, because this replica lacked writes that the session had seen.
-    SessionForwarded,
-    /// A session request waited for log entries that the session had seen and that this replica lacked.
-    SessionWaited,
-    /// A vote from another *shard epoch* was rejected. A shard's epoch changes when one of its replicas recovers lost votes.
-    EpochRefused,
-    /// A peer's timestamp was rejected, because it was too far ahead of this node's clock.
-    ClockRefused,
-    /// This node requested missing log entries from a peer.
-    Pulled,
-    /// Two replicas compared their log positions (version vectors) to find missing entries.
-    Exchanged,
-    /// A node started to recover an accepted value that its proposer had not completed.
-    Settled,
-    /// A message was dropped, for example because it came from another cluster, an unknown node or an earlier run of its sender.
-    Fenced,
-    /// This node detected that it had lost data.
-    DataLost,
-    /// A damaged record was read.
-    DamageMet,
-    /// An eventual write was merged with a concurrent one.
-    Merged,
-    /// This node resumed voting after a restart, because its peers confirmed that its store had lost no data.
-    VotesAgain,
-    /// This node had lost data, and has copied its rows back from its peers.
-    Refilled,
-    /// This node had lost data, and votes again after copying the votes of its peers.
-    Readmitted,
-    /// A lost connection to a peer was established again.
-    StreamResumed,
-    /// Several strong operations were proposed under one ballot.
-    OperationsShared,
-    /// This node sent its log entries again to a replica in its region that had not acknowledged them.
-    PushedAgain,
-    /// This node started new logs under a new *origin*, the ID that identifies the writer of a log.
-    OriginRenewed,
-    /// This node started to copy a shard's rows from a peer, because the logs no longer contain the entries that it lacks.
-    SnapshotBegun,
-    /// This node finished copying a shard's rows from a peer.
-    SnapshotTaken,
-    /// A tombstone was removed.
-    DeletionForgotten,
-    /// A message from another region arrived through a *relay*, a replica in this region that forwards such messages.
-    Relayed,
-    /// A pending strong operation was rejected because the quorum became unreachable.
-    QuorumLost,
-    /// A client was informed that writes its session had seen may be lost.
-    SessionLost,
-    /// A request ended with an unknown outcome, for example because the record of its first attempt had already been discarded.
-    OutcomeUnknown,
-    /// The logs of a replica were closed: a majority of the replicas in its region decided where those logs end.
-    ReplicaClosed,
-    /// This node started a new *term*, a period in which it may append to its logs, after those logs had been closed.
-    TermBegun,
-    /// A row was repaired from a peer. It was damaged, or it differed although no log entry was missing.
-    RowMended,
-    /// A decrement of a quota (a bounded counter) waited for other nodes to transfer some of their shares of the quota.
-    SharesAsked,
-    /// A region was evicted: the cluster no longer waits for it before it garbage-collects tombstones.
-    RegionEvicted,
-    /// This node learned of a newer version of the cluster configuration.
-    Configured,
-    /// This node was absent during a rebalancing, and has fetched the data that it missed.
-    CaughtUp,
-}
+use std::time::Duration;
 
-impl Note {
-    /// All variants.
-    pub const ALL: [Note; 40] = [
-        Note::ReadHelped,
-        Note::Absorbed,
-        Note::Delegated,
-        Note::BallotKept,
-        Note::DelegateShunned,
-        Note::Combined,
-        Note::Nacked,
-        Note::RequestRecalled,
-        Note::SessionForwarded,
-        Note::SessionWaited,
-        Note::EpochRefused,
-        Note::ClockRefused,
-        Note::Pulled,
-        Note::Exchanged,
-        Note::Settled,
-        Note::Fenced,
-        Note::DataLost,
-        Note::DamageMet,
-        Note::Merged,
-        Note::VotesAgain,
-        Note::Refilled,
-        Note::Readmitted,
-        Note::StreamResumed,
-        Note::OperationsShared,
-        Note::PushedAgain,
-        Note::OriginRenewed,
-        Note::SnapshotBegun,
-        Note::SnapshotTaken,
-        Note::DeletionForgotten,
-        Note::Relayed,
-        Note::QuorumLost,
-        Note::SessionLost,
-        Note::OutcomeUnknown,
-        Note::ReplicaClosed,
-        Note::TermBegun,
-        Note::RowMended,
-        Note::SharesAsked,
-        Note::RegionEvicted,
-        Note::Configured,
-        Note::CaughtUp,
-    ];
+use crate::eviction::Eviction;
+use crate::key::{NodeId, OpId, ShardId};
+use crate::message::Envelope;
+use crate::port::Write;
+use crate::register::intent::Abandoned;
+use crate::request::{Refusal, Reply};
+use crate::task::BackgroundTask;
+use crate::version::{Origin, Seq};
 
-    /// The name by which metrics and the test harness identify this path.
-    pub fn name(self) -> &'static str {
-        match self {
-            Note::ReadHelped => "read_helped",
-            Note::Absorbed => "absorbed",
-            Note::Delegated => "delegated",
-            Note::BallotKept => "ballot_kept",
-            Note::DelegateShunned => "delegate_shunned",
-            Note::Combined => "combined",
-            Note::Nacked => "nacked",
-            Note::RequestRecalled => "request_recalled",
-            Note::SessionForwarded => "session_forwarded",
-            Note::SessionWaited => "session_waited",
-            Note::EpochRefused => "epoch_refused",
-            Note::ClockRefused => "clock_refused",
-            Note::Pulled => "pulled",
-            Note::Exchanged => "exchanged",
-            Note::Settled => "settled",
-            Note::Fenced => "fenced",
-            Note::DataLost => "data_lost",
-            Note::DamageMet => "damage_met",
-            Note::Merged => "merged",
-            Note::VotesAgain => "votes_again",
-            Note::Refilled => "refilled",
-            Note::Readmitted => "readmitted",
-            Note::StreamResumed => "stream_resumed",
-            Note::OperationsShared => "operations_shared",
-            Note::PushedAgain => "pushed_again",
-            Note::OriginRenewed => "origin_renewed",
-            Note::SnapshotBegun => "snapshot_begun",
-            Note::SnapshotTaken => "snapshot_taken",
-            Note::DeletionForgotten => "deletion_forgotten",
-            Note::Relayed => "relayed",
-            Note::QuorumLost => "quorum_lost",
-            Note::SessionLost => "session_lost",
-            Note::OutcomeUnknown => "outcome_unknown",
-            Note::ReplicaClosed => "replica_closed",
-            Note::TermBegun => "term_begun",
-            Note::RowMended => "row_mended",
-            Note::SharesAsked => "shares_asked",
-            Note::RegionEvicted => "region_evicted",
-            Note::Configured => "configured",
-            Note::CaughtUp => "caught_up",
-        }
-    }
+pub use note::Note;
+
+/// An output of [`crate::replica::Replica::handle`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost an allocation for each message"
+)]
+pub enum Effect {
+    /// Apply these writes atomically.
+    Persist(Vec<Write>),
+    /// The store sequence after this step's writes. The driver must sync it to the sequence file before any vote
+    /// (`envelope.message.is_vote()`) of the same group commit leaves the node.
+    StoreSequence {
+        /// The sequence.
+        sequence: u64,
+        /// Whether this step both wrote a vote of this node and counted that vote toward a quorum. If so, the sequence must be synced
+        /// before any message or reply of this step leaves the node.
+        counted: bool,
+    },
+    /// Send a message to a peer. The driver may drop it if the link is down. A message to this node returns as an
+    /// event.
+    Send {
+        /// The recipient.
+        to: NodeId,
+        /// The message.
+        envelope: Envelope,
+    },
+    /// Reply to a client.
+    Reply {
+        /// The ID of the request.
+        id: OpId,
+        /// The outcome.
+        result: Result<Reply, Refusal>,
+        /// Whether the reply must wait until earlier writes are durable. It is false for a read that depends on no log entry and no vote
+        /// of its own step. Such a reply must still wait if the step read a row whose latest write is not durable yet.
+        waits: bool,
+    },
+    /// Allows the store to drop the entries of this log up to `upto`. Once this step's writes are durable, the core never reads those
+    /// entries again. The store may drop them at any time, or keep them. The effect is repeated after every startup.
+    ///
+    /// A later effect for the same log replaces an earlier one. An effect with `upto` 0 withdraws the permission, when a shard leaves the
+    /// node or after a data loss. The store must then keep the old log entries that the node copies for change streams.
+    Dispensable {
+        /// The shard.
+        shard: ShardId,
+        /// The writer of the log.
+        origin: Origin,
+        /// The last entry that may be dropped.
+        upto: Seq,
+    },
+    /// The whole store is outdated, because an operator *evicted* this node's region: the other regions have continued to collect
+    /// tombstones without it. The effect is repeated with each heartbeat until the replica is reopened.
+    ///
+    /// The driver must set the store aside and reopen the replica on an empty store, as after a data loss, keeping only the records in
+    /// [`crate::replica::outliving`]. Once the replica votes again, the driver must merge the old store's writes that are newer than the
+    /// eviction's `known` time, and then send [`LateMerged`](crate::event::Event::LateMerged).
+    Outdated(Eviction),
+    /// Send [`crate::event::Event::Tick`] at this monotonic time or earlier. Replaces any earlier wake-up time.
+    Wake(Duration),
+    /// Send [`Event::Task`](crate::event::Event::Task) soon. The task is background work that is due and that scans the store. Running it within
+    /// this step would delay the step.
+    Task(BackgroundTask),
+    /// Run [`recover`](crate::transaction::recover) for a transaction whose intents have timed out. The effect is repeated for as long as
+    /// they remain, so the driver may drop it.
+    Recover(Abandoned),
+    /// Count a rare event under this name. A note never contains keys or values.
+    Note(Note),
 }

@@ -3,7 +3,7 @@
 //!
 //! The core makes every decision that affects consistency, but it has no clock, I/O, threads or randomness of its own.
 //! The caller passes the time, one *event* and a read-only [view of the store](port::Reader) to
-//! `Replica::handle`. That call is a *step*. It returns an ordered list of *effects*, such as "write these
+//! [`Replica::handle`](replica::Replica::handle). That call is a *step*. It returns an ordered list of *effects*, such as "write these
 //! records" or "send this message". In production, the node's driver executes the effects with real disks and sockets.
 //! In tests, the simulator executes them in virtual time, so both run the same protocol code.
 //!
@@ -26,7 +26,7 @@
 //! - Any two states of a row can be merged. Replicas that have applied the same writes have the same rows, regardless
 //!   of order and duplicates.
 //! - A message or reply that depends on a write leaves the node only after the write is durable. The caller must
-//!   enforce this rule; see `unstable/durability.rs`.
+//!   enforce this rule; see [`durability`].
 //!
 //! # Reading order
 //!
@@ -42,8 +42,9 @@
 //! | [`session`] | Session tokens |
 //! | [`quorum`] | Quorum arithmetic |
 //! | [`register`] | The Paxos rules of strong operations |
-//! | `unstable` | Requests, messages, events and effects: the inputs and outputs of a step |
-//! | [`request`], [`message`] | The parts of requests and of messages |
+//! | [`request`], [`message`] | Client requests and their replies; messages between nodes |
+//! | [`event`], [`effect`], [`task`] | The inputs and outputs of a step |
+//! | [`durability`] | When messages and replies may leave the node |
 //! | [`port`] | The interface to storage |
 //! | [`replica`] | The state machine, which combines the other modules |
 //! | [`changes`] | Change streams, which read the replication logs |
@@ -52,9 +53,9 @@
 //!
 //! | Module | Contents |
 //! | --- | --- |
-//! | `transaction` | Transactions across rows |
-//! | `index` | Secondary indexes |
-//! | `sites`, `site_rows` | The protocol of edge sites, and the rows that it exchanges |
+//! | [`transaction`] | Transactions across rows |
+//! | [`index`] | Secondary indexes |
+//! | [`sites`], [`site_rows`] | The protocol of edge sites, and the rows that it exchanges |
 //! | [`configuration`] | Versioned cluster metadata and rebalancing |
 //! | [`roster`] | The lists of a region's replicas that may write, which only the first on-disk format uses |
 //! | [`eviction`] | Records of regions that tombstone collection no longer waits for |
@@ -62,28 +63,30 @@
 //! | [`tombstone`] | Messages of tombstone collection |
 //! | [`sketch`] | Set reconciliation, which finds the rows that differ between two replicas |
 //! | [`layout`], [`codec`] | Storage keys and the encoding of stored values |
-//! | [`effect`] | The rare code paths that a step reports |
-//! | `legacy` | Deprecated items of earlier releases |
+//! | [`capability`] | The differences between stored formats |
+//! | [`availability`] | The rules for when each feature must work |
 //! | [`limits`] | Size limits, intervals and timeouts |
 //! | [`mutants`] | Deliberate bugs that verify the tests |
 
 #![forbid(unsafe_code)]
 #![forbid(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod availability;
+pub mod capability;
 pub mod changes;
 pub mod clock;
 pub mod codec;
 pub mod configuration;
 pub mod conflict;
+pub mod durability;
 pub mod effect;
+pub mod event;
 pub mod eviction;
+mod found;
 pub mod gap;
-mod index;
+pub mod index;
 pub mod key;
 pub mod layout;
-mod legacy;
-#[cfg(test)]
-mod legacy_tests;
 pub mod limits;
 pub mod message;
 pub mod mutants;
@@ -95,20 +98,12 @@ pub mod replica;
 pub mod request;
 pub mod roster;
 pub mod session;
-mod site_rows;
-#[doc(hidden)]
+pub mod site_rows;
 pub mod sites;
 pub mod sketch;
+pub mod task;
 pub mod tombstone;
 pub mod topology;
-mod transaction;
-#[doc(hidden)]
-pub mod unstable;
+pub mod transaction;
 pub mod value;
 pub mod version;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use legacy::event;
-/// The former name of [`mutants`].
-pub use mutants as rules;

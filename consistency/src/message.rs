@@ -1,4 +1,4 @@
-//! The payload types of the messages that nodes send to each other. `unstable/message.rs` lists the messages.
+//! The messages that nodes send to each other. `envelope.rs` lists them.
 //!
 //! Each node appends its writes to its own log for each shard, and sends new entries to the other replicas in *pushes*. An *origin* is the
 //! only writer of a log: a node ID and a random incarnation number. A *closed timestamp* is the time up to which a replica has all of a
@@ -9,10 +9,15 @@
 //!
 //! | File | Contents |
 //! | --- | --- |
+//! | `delegation.rs` | Executing a batch of strong operations in another region |
+//! | `range.rs` | Strong scans |
+//! | `history.rs` | Copying a shard's change history |
 //! | `seal.rs` | Sealing a writer's logs |
 //! | `transfer.rs` | Copying a shard's state to another replica |
 //! | `repair.rs` | Comparing and repairing rows |
 //! | `format1.rs` | Recovering votes in stored format 1 |
+//!
+//! `keyspaces.rs` lists the keyspaces that a message refers to, and `request_ids.rs` compresses the tables of request IDs.
 
 use std::sync::Arc;
 
@@ -25,18 +30,24 @@ use crate::key::{NodeId, Row, ShardId};
 use crate::roster::{Roster, Version};
 use crate::version::{Origin, Seq, ShardEpoch};
 
+mod delegation;
+mod envelope;
 mod format1;
+mod history;
+mod keyspaces;
+pub mod range;
 mod repair;
+mod request_ids;
 mod seal;
 mod transfer;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{Delegate, Delegated, Envelope, Message};
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
+pub use delegation::{Delegate, Delegated};
+pub use envelope::{Envelope, Message, Progress};
 pub use format1::{Handover, HandoverRest, Readmit};
+pub(crate) use history::HistoryRun;
+pub use history::{History, HistoryPage, HistoryRequest};
 pub use repair::{Repair, secret};
+pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
 

@@ -92,21 +92,12 @@ pub mod strong_value;
 pub mod watermark;
 
 pub use acceptor::Slot;
+pub use batches::{Batch, Batches, Combined, Executed};
 pub use bundle::{Alteration, Bundle};
 pub use kept::{Along, Kept};
+pub use operation::{Action, Operation, Outcome};
 pub use proposer::{Attempt, Base, Promise};
 pub use reader::{Decision, ReadAnswer, Reading};
-pub use route::Promises;
-pub use strong_value::{Expect, StrongValue};
+pub use route::{Promises, Taken, take_delegated};
+pub use strong_value::{Expect, SINGLE_USE_SEQ, StrongValue};
 pub use watermark::Watermark;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::register::{
-    Action, Batch, Batch as Errand, Combined, Executed, Operation, Outcome, batch, batch as errand,
-    delegation,
-};
-
-// The names that these items had in version 0.1.0.
-#[doc(hidden)]
-pub use {watermark as floor, watermark::Watermark as Floor};

@@ -3,7 +3,7 @@
 //! [`Replica::open`] loads the state from the store. After that, only [`Replica::handle`] changes it. A *step* takes the
 //! time, one event and a read-only view of the store, and produces effects. It never blocks, never fails and reads no
 //! other input. The caller must execute the effects in order, and must hold back messages and replies until the writes
-//! before them are durable. `unstable/durability.rs` has the exact rules.
+//! before them are durable. [`crate::durability`] has the exact rules.
 //!
 //! A step first runs the timers that are due, and then handles its event. It collects its writes and messages in a
 //! `Step`, and its reads see its own writes. At the end, it emits all writes as one atomic batch, followed by the
@@ -104,16 +104,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
+use crate::effect::Effect;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
+use crate::message::{Envelope, Message};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Reader};
+use crate::request::{Reason, Refusal};
+use crate::task::TaskKind;
 use crate::topology::Topology;
-use crate::unstable::{Capability, Effect, Envelope, Message, Reason, Refusal, TaskKind};
 use crate::version::{Ballot, Origin};
 
 pub use crate::limits::batches::BatchSizes;
-pub use crate::unstable::{BackgroundTask, KEYSPACE_LOST};
 #[doc(hidden)]
 pub use dispatch::inspection;
 pub(crate) use logs::history::{LogPosition, history_begin};
@@ -131,7 +134,7 @@ use peer::{Peer, first_number};
 use pending::{JobId, Jobs};
 use random::Random;
 pub(crate) use replies::found;
-pub use sessions::resolved::{ChangeLevel, Resolved};
+pub use sessions::resolved::Resolved;
 use sessions::time;
 use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
@@ -262,8 +265,6 @@ pub struct Replica {
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
     buffers: StepBuffers,
-    /// Whether a caller of the legacy API ends each batch itself. Only the `legacy` module uses this.
-    pub(crate) caller_ends_batches: bool,
 
     // The state of each subsystem. Its fields are private to that subsystem.
     strong: strong::StrongState,
@@ -339,7 +340,6 @@ impl Replica {
             woken_for: None,
             damage: None,
             buffers: StepBuffers::default(),
-            caller_ends_batches: false,
         };
         Ok(replica.restored(reader)?)
     }

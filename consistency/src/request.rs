@@ -1,220 +1,392 @@
-//! The parts of client requests and of their replies. `unstable/request.rs` defines the requests and replies themselves.
+//! Client requests and their replies.
 //!
-//! Strong operations use Paxos: a node proposes a value under a ballot, and the value is *chosen* once a quorum of acceptors has accepted
-//! it.
+//! A `multi` row keeps concurrent values as *siblings*. A *bundle* is the registers under one partition key, stored as one row. A *quota*
+//! is a counter that never goes below zero, of which each node holds a *share* that it can spend alone. A session's *context* records the
+//! writes that the session has made or seen.
+
+mod change_level;
+pub mod clear;
+mod parts;
+mod refusal;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::clock::Hlc;
-use crate::key::{FieldType, NodeId, RegionId, Row};
+use crate::index::{IndexPage, IndexQuery, UniqueIndex, owner_ttl, time_to_live};
+use crate::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, Row, ShardId};
+use crate::record::RequestId;
+use crate::register::intent::{IntentAnswer, IntentStep};
+use crate::register::{Alteration, Expect};
+use crate::session::Context;
+use crate::site_rows::RowCopy;
 use crate::topology::ValueType;
+use crate::value::{Seen, State};
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{Answer, Command, Reason, Refusal, Reply, Request, Scan, clear};
+pub use crate::found::{Found, ScannedRow};
+pub use change_level::ChangeLevel;
+pub use parts::{Applied, Level, Path, Receipt, usage, usage_of_field};
+pub use refusal::{KEYSPACE_LOST, Reason, Refusal};
 
-/// The consistency level of a request.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
-pub enum Level {
-    /// Served by the local region alone. Replicas converge eventually.
-    Eventual,
-    /// Like `Eventual`, but the request also observes every write that the session has seen.
-    Session,
-    /// Linearizable. The request needs a majority of regions.
-    Strong,
-}
-
-impl Level {
-    /// The word used on the wire, in metrics, on the command line and in the docs.
-    pub fn name(self) -> &'static str {
-        match self {
-            Level::Eventual => "eventual",
-            Level::Session => "session",
-            Level::Strong => "strong",
-        }
-    }
-}
-
-/// Describes a value type and the commands that read and write it, for the error message about a command of the wrong
-/// type.
-pub fn usage(holds: ValueType) -> &'static str {
-    match holds {
-        ValueType::Register => {
-            "this is a register: write it with put, delete or cas (API: Put, Delete, CompareAndSet), and read it with get"
-        }
-        ValueType::Counter => {
-            "this is a counter: add to it with incr (API: Update with `increment`), read it with get, and subtract its \
-             current value with delete"
-        }
-        ValueType::Quota => {
-            "this is a quota: add to it or take from it with incr (API: Update with `increment`), and read the remaining \
-             amount with get"
-        }
-        ValueType::Set => {
-            "this is a set: write an element with add or remove (API: Update), test for an element with contains (API: \
-             Get with `element`), and list the elements with members (API: Members)"
-        }
-        ValueType::Distinct => {
-            "this is a distinct counter: add an item with add (API: Update), and read the estimated number of distinct \
-             items with get"
-        }
-        ValueType::Multi => {
-            "this is a register with siblings (type multi): write it with put, delete or cas (API: Put, Delete, \
-             CompareAndSet), and read it with get"
-        }
-        ValueType::Map => {
-            "this is a map: specify a field whose type matches the operation with --field (API: `field`), or list the \
-             fields with scan"
-        }
-        ValueType::Bundle => {
-            "this is a bundle of registers: write it with put, delete, cas or atomic (API: Put, Delete, CompareAndSet, \
-             Atomic), and read it with get or scan"
-        }
-    }
-}
-
-/// Like [`usage`], for a field of a map.
-pub fn usage_of_field(holds: FieldType) -> &'static str {
-    match holds {
-        FieldType::Register => usage(ValueType::Register),
-        FieldType::Counter => usage(ValueType::Counter),
-        FieldType::Set => usage(ValueType::Set),
-        FieldType::Flag => {
-            "this is a flag: write it with turn (API: Update with `turn`), and read it with get"
-        }
-    }
-}
-
-/// The value that a read found.
+/// An operation on one row or on a range of rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Found {
-    /// The row does not exist or is deleted.
-    Nothing,
-    /// A register's bytes.
-    Value(Bytes),
-    /// A counter's value, the remaining amount of a quota, or the estimate of a distinct count.
-    Total(i64),
-    /// The element is in its set.
-    Member,
-    /// The distinct values of a `multi` row. There is at least one.
-    Siblings(Vec<Bytes>),
+pub enum Command {
+    /// Reads one row.
+    Get(Row),
+    /// Writes a register. In a `multi` row, it adds a sibling. To replace siblings, read them and use
+    /// [`Command::Replace`].
+    Put(Row, Bytes),
+    /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
+    Delete(Row),
+    /// Extends the expiry of a register to the request's time to live. From stored format 6 on. See [`Answer::touched`].
+    Touch(Row),
+    /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
+    Replace(Row, Seen, Option<Bytes>),
+    /// Writes or deletes a register if the expectation holds. Level strong only.
+    CompareAndSet(Row, Expect, Option<Bytes>),
+    /// Compares and writes several registers of a bundle. Level strong only.
+    Alter(Row, Alteration),
+    /// Adds to a counter or a quota. A quota never goes below zero. If the local share is too small, the node first
+    /// requests shares from other nodes.
+    Increment(Row, i64),
+    /// Adds the row's element to its set.
+    AddElement(Row),
+    /// Removes the row's element from its set.
+    RemoveElement(Row),
+    /// Adds an item to a distinct count. Adding the same item again has no effect.
+    AddItem(Row, Bytes),
+    /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
+    /// row. Level eventual or session only. From stored format 4 on, a change can be a merge of another cluster's row.
+    Atomic(Row, Vec<Command>),
+    /// Merges a row's state from a backup of the given cluster, keeping the original versions and IDs of its writes. Level eventual only,
+    /// even in a keyspace that otherwise requires strong writes.
+    Merge(Row, ClusterId, State),
+    /// Reads a row's encoded [`State`] as a value. Level eventual or session only, and from stored format 4 on.
+    GetState(Row),
+    /// Replaces a row at an edge site with the hub's row. Level eventual only.
+    Copy(Row, RowCopy),
+    /// A step of a transaction on a register. Level strong only, and from stored format 4 on.
+    Intent(Row, IntentStep),
+    /// Reads rows in order. Level strong requires stored format 4.
+    Scan(Scan),
+    /// Reads rows in the order of an index. From stored format 4 on.
+    QueryIndex(Box<IndexQuery>),
 }
 
-impl Found {
-    /// The total size of the values, in bytes.
-    pub fn size(&self) -> usize {
+impl Command {
+    /// The shard that the command addresses.
+    pub fn shard(&self) -> ShardId {
+        self.row_or_shard().map_or_else(|shard| shard, Row::shard)
+    }
+
+    /// The row the command is about; `None` for a scan or an index query.
+    pub fn row(&self) -> Option<&Row> {
+        self.row_or_shard().ok()
+    }
+
+    fn row_or_shard(&self) -> Result<&Row, ShardId> {
         match self {
-            Found::Value(value) => value.len(),
-            Found::Siblings(values) => values.iter().map(Bytes::len).sum(),
-            Found::Nothing | Found::Total(_) | Found::Member => 0,
+            Command::Get(row)
+            | Command::Put(row, _)
+            | Command::Delete(row)
+            | Command::Touch(row)
+            | Command::Replace(row, ..)
+            | Command::CompareAndSet(row, ..)
+            | Command::Alter(row, _)
+            | Command::Increment(row, _)
+            | Command::AddElement(row)
+            | Command::RemoveElement(row)
+            | Command::AddItem(row, _)
+            | Command::Atomic(row, _)
+            | Command::GetState(row)
+            | Command::Copy(row, _)
+            | Command::Intent(row, _)
+            | Command::Merge(row, ..) => Ok(row),
+            Command::Scan(scan) => Err(scan.shard()),
+            Command::QueryIndex(query) => Err(query.first_shard()),
+        }
+    }
+
+    /// Whether the command is valid for a row of type `holds`. `None` means that the keyspace cannot contain the row.
+    pub fn fits(&self, holds: Option<ValueType>) -> bool {
+        let one_of = |types: &[ValueType]| holds.is_some_and(|holds| types.contains(&holds));
+        match self {
+            Command::Intent(_, IntentStep::Read | IntentStep::Prepare(_)) | Command::Touch(_) => {
+                one_of(&[ValueType::Register])
+            }
+            // Recovery must get an answer even if another keyspace has taken the number of a purged one.
+            Command::Scan(_) | Command::QueryIndex(_) | Command::Intent(..) => true,
+            Command::Get(_) | Command::GetState(_) => holds.is_some(),
+            Command::Copy(_, copy) => holds.is_some_and(|holds| copy.fits(holds)),
+            Command::Put(..) | Command::CompareAndSet(..) => {
+                one_of(&[ValueType::Register, ValueType::Multi])
+            }
+            Command::Replace(..) => one_of(&[ValueType::Multi]),
+            Command::Alter(..) => one_of(&[ValueType::Bundle]),
+            Command::Delete(_) => one_of(&[
+                ValueType::Register,
+                ValueType::Multi,
+                ValueType::Counter,
+                ValueType::Bundle,
+            ]),
+            Command::Increment(..) => one_of(&[ValueType::Counter, ValueType::Quota]),
+            Command::AddElement(_) | Command::RemoveElement(_) => one_of(&[ValueType::Set]),
+            Command::AddItem(..) => one_of(&[ValueType::Distinct]),
+            Command::Atomic(..) => false,
+            Command::Merge(_, _, state) => holds.is_some_and(|holds| state.fits(holds)),
+        }
+    }
+
+    /// Whether the command changes nothing.
+    pub fn is_read(&self) -> bool {
+        matches!(
+            self,
+            Command::Get(_)
+                | Command::GetState(_)
+                | Command::Scan(_)
+                | Command::QueryIndex(_)
+                | Command::Intent(_, IntentStep::Read)
+        )
+    }
+
+    /// The word used in metrics and logs.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::Get(_) => "get",
+            Command::Put(..) => "put",
+            Command::Delete(_) => "delete",
+            Command::Touch(_) => "touch",
+            Command::Replace(..) => "replace",
+            Command::CompareAndSet(..) => "compare_and_set",
+            Command::Alter(..) => "alter",
+            Command::Increment(..) => "increment",
+            Command::AddElement(_) => "add_element",
+            Command::RemoveElement(_) => "remove_element",
+            Command::AddItem(..) => "add_item",
+            Command::Atomic(..) => "atomic",
+            Command::Merge(..) => "merge",
+            Command::GetState(_) => "get_state",
+            Command::Copy(..) => "copy",
+            Command::Intent(_, step) => step.name(),
+            Command::Scan(_) => "scan",
+            Command::QueryIndex(_) => "query_index",
+        }
+    }
+
+    /// The changes of an atomic write, or else the command itself.
+    pub fn parts(&self) -> &[Command] {
+        match self {
+            Command::Atomic(_, parts) => parts,
+            single => std::slice::from_ref(single),
         }
     }
 }
 
-/// One row of a scan.
+/// A page of the rows in a range of storage keys of one shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ScannedRow {
-    /// The row's key.
-    pub row: Row,
-    /// The row's value. A scan omits rows without a value.
-    pub found: Found,
-    /// The row's version.
-    pub etag: Bytes,
-    /// When the value expires, or [`Hlc::ZERO`] for never.
-    pub expires_at: Hlc,
+pub struct Scan {
+    /// The keyspace.
+    pub keyspace: KeyspaceId,
+    /// The storage keys that the scan covers. The next page covers the [remainder](KeyRange::remainder) at the reply's `next`.
+    pub range: KeyRange,
+    /// The order of the rows.
+    pub order: Order,
+    /// The maximum number of rows, from 1 to [`crate::limits::SCAN_ROWS_MAX`].
+    pub limit: usize,
 }
 
-/// How a strong operation was decided. If a request has several parts, its receipt reports the path that comes last in this enum.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Path {
-    /// A read whose first responses proved that the newest value was chosen: one round trip.
-    Proven,
-    /// A read that had to send a value to the acceptors again, to make sure that it was chosen.
-    Helped,
-    /// The node sent the operation to the nearest other region, which executed it: one round trip.
-    Delegated,
-    /// A quorum promised, then a quorum accepted: two round trips.
-    Prepared,
-    /// The key was contended, and another coordinator proposed the operation together with its own.
-    Combined,
-    /// Accepted under a ballot that this node reserved during its previous write to the key: one round trip.
-    Repeated,
+impl Scan {
+    /// A scan that returns at most `limit` rows of a range, in the given order.
+    pub fn new(keyspace: KeyspaceId, range: &KeyRange, order: Order, limit: usize) -> Scan {
+        Scan {
+            keyspace,
+            range: range.clone(),
+            order,
+            limit,
+        }
+    }
+
+    /// An ascending scan of the storage keys from `from` to before `to`.
+    pub fn ascending(keyspace: KeyspaceId, from: Bytes, to: Bytes, limit: usize) -> Scan {
+        Scan::new(keyspace, &KeyRange::new(from, to), Order::Ascending, limit)
+    }
+
+    /// Whether the range starts in a shard of the keyspace. For a descending or strong scan, the range must also end in that shard.
+    pub(crate) fn starts_in_its_shard(&self, level: Level) -> bool {
+        let (shard, range) = (self.shard(), &self.range);
+        let ends_inside = shard.end().is_none_or(|end| range.end()[..] <= end[..]);
+        let may_exceed = !self.order.is_descending() && level != Level::Strong;
+        range.start().starts_with(&shard.prefix()) && (ends_inside || may_exceed)
+    }
+
+    /// The shard in which the range starts.
+    pub(crate) fn shard(&self) -> ShardId {
+        let byte = |at: usize| self.range.start().get(at).copied().unwrap_or(0);
+        ShardId {
+            keyspace: self.keyspace,
+            index: u16::from_be_bytes([byte(2), byte(3)]),
+        }
+    }
 }
 
-impl Path {
-    /// All variants.
-    pub const ALL: [Path; 6] = [
-        Path::Proven,
-        Path::Helped,
-        Path::Delegated,
-        Path::Prepared,
-        Path::Combined,
-        Path::Repeated,
-    ];
+/// A client request, in the form in which a replica handles it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Request {
+    /// The operation.
+    pub command: Command,
+    /// The consistency level.
+    pub level: Level,
+    /// The writes that the session has seen. Empty if there is no session.
+    pub context: Context,
+    /// The client's ID for the request, which makes a retry safe.
+    pub request_id: Option<RequestId>,
+    /// If not empty, the command is a [`Command::Atomic`] whose changes are independent puts of a batch write, to ascending rows of one
+    /// shard. This is the session in each put's request ID, whose other fields are those of `request_id`. The field is not sent to peers.
+    ///
+    /// The answer is an [`Answer::Page`] with each row's etag. After the error `NotHere`, the caller must send the puts separately.
+    pub item_sessions: Vec<u64>,
+    /// For a retry, the node that received the first attempt and the level of that attempt.
+    pub retry_of: Option<(NodeId, Level)>,
+    /// The number of other regions in which an eventual or session write must be durable before the reply.
+    pub ack_regions: u8,
+    /// The time to live of a register's new value, or `None` for the keyspace's default.
+    pub ttl: Option<Duration>,
+    /// Whether a register's new value takes the expiry of the value that it replaces. `ttl` then applies only if the row has no value.
+    pub keeps_ttl: bool,
+    /// The staleness bound of an eventual read. The read waits for missing writes, and is rejected if they cannot
+    /// arrive. With `None`, the read returns immediately.
+    pub max_staleness: Option<Duration>,
+    /// For a strong write, the configuration version whose unique indexes the caller has applied to it. The replica rejects the write if they
+    /// have changed since. The field is not sent to peers.
+    pub catalog: u64,
+    /// The time by which the reply must be sent, on the replica's monotonic clock.
+    pub deadline: Duration,
+}
 
-    /// The word used in receipts and docs.
-    pub fn name(self) -> &'static str {
+impl Request {
+    /// Creates a request without a session, a request ID, a time to live or additional regions to wait for.
+    pub fn new(command: Command, level: Level, deadline: Duration) -> Request {
+        Request {
+            command,
+            level,
+            context: Context::new(),
+            request_id: None,
+            item_sessions: Vec::new(),
+            retry_of: None,
+            ttl: None,
+            keeps_ttl: false,
+            max_staleness: None,
+            ack_regions: 0,
+            catalog: 0,
+            deadline,
+        }
+    }
+
+    /// Whether the request consists of independent puts that share a log entry. See `item_sessions`.
+    pub(crate) fn shares_entry(&self) -> bool {
+        !self.item_sessions.is_empty() && matches!(self.command, Command::Atomic(..))
+    }
+}
+
+/// The body of a reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Answer {
+    /// The result of reading one row.
+    Read {
+        /// The row's value.
+        found: Found,
+        /// The row's version; empty when it was never written.
+        etag: Bytes,
+        /// When the value expires, or [`Hlc::ZERO`] for never.
+        expires_at: Hlc,
+    },
+    /// The result of a write.
+    Written {
+        /// The row's version right after the write. Empty if the write changed several rows.
+        etag: Bytes,
+        /// The value of a counter or quota on this replica right after the write. It is 0 for other types, and if the
+        /// write changed several rows. For a touch, see [`Answer::touched`].
+        total: i64,
+    },
+    /// The result of a step of a transaction.
+    Intent(IntentAnswer),
+    /// The result of a scan.
+    Page {
+        /// The rows, in order.
+        rows: Vec<ScannedRow>,
+        /// The storage key at which the scan continues, or `None` at the end of the range.
+        next: Option<Bytes>,
+    },
+    /// The result of an index query.
+    IndexPage(IndexPage),
+}
+
+impl Answer {
+    /// Interprets the answer to a [`Command::Touch`]. Returns when the value expires, which is [`Hlc::ZERO`] for never, or `None` if the
+    /// row was absent.
+    ///
+    /// A touch has the answer of a write, so that it waits for the disk and is remembered for retries like any other write.
+    pub fn touched(&self) -> Option<Hlc> {
         match self {
-            Path::Proven => "proven",
-            Path::Helped => "helped",
-            Path::Delegated => "delegated",
-            Path::Prepared => "prepared",
-            Path::Combined => "combined",
-            Path::Repeated => "repeated",
+            Answer::Written { etag, total } if !etag.is_empty() => Some(Hlc(total.cast_unsigned())),
+            _ => None,
         }
     }
 }
 
-/// The guarantee that a request achieved, and its cost. Every reply has a receipt.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Receipt {
-    /// An upper bound on the staleness of a read. The read observed every write that any region acknowledged longer ago
-    /// than this. It is zero for strong reads, and `None` if the node has never heard from some region.
-    pub staleness: Option<Duration>,
-    /// The nodes that took part.
-    pub replicas: Vec<NodeId>,
-    /// The regions of those nodes.
-    pub regions: Vec<RegionId>,
-    /// For a write: the regions in which it was durable when the reply left.
-    pub durable_regions: Vec<RegionId>,
-    /// The number of sequential round trips between regions.
-    pub wan_round_trips: u8,
-    /// How a strong operation was finally decided, or `None` at other levels.
-    pub path: Option<Path>,
-    /// Whether this strong request merged eventual writes to the row into the value that it chose.
-    pub absorbed: bool,
-    /// Whether a concurrent write was merged or overwritten by this request.
-    pub merged: bool,
-    /// The node that served the request, if it was forwarded.
-    pub forwarded_to: Option<NodeId>,
+/// A reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reply {
+    /// The result of the request.
+    pub answer: Answer,
+    /// The level that was achieved. It is never below the requested level.
+    pub level: Level,
+    /// The session's context after this reply.
+    pub context: Context,
+    /// A server timestamp, which a later request can use as `issued` in its request ID.
+    pub hlc: Hlc,
+    /// The guarantee that the request achieved, and its cost.
+    pub receipt: Receipt,
 }
 
-impl Receipt {
-    /// Adds the receipt of another part of the same request, keeping the weaker guarantee. The caller must combine `wan_round_trips`
-    /// itself, because the total depends on whether the parts ran concurrently.
-    pub fn join(&mut self, part: &Receipt) {
-        fn add<T: Copy + Ord>(all: &mut Vec<T>, more: &[T]) {
-            all.extend_from_slice(more);
-            all.sort_unstable();
-            all.dedup();
+impl Reply {
+    /// Creates a reply with an empty context, timestamp and receipt.
+    pub fn new(answer: Answer, level: Level) -> Reply {
+        Reply {
+            answer,
+            level,
+            context: Context::new(),
+            hlc: Hlc::ZERO,
+            receipt: Receipt::default(),
         }
-        self.staleness = self.staleness.zip(part.staleness).map(|(a, b)| a.max(b));
-        add(&mut self.replicas, &part.replicas);
-        add(&mut self.regions, &part.regions);
-        self.absorbed |= part.absorbed;
-        self.merged |= part.merged;
-        self.path = self.path.max(part.path);
-        self.forwarded_to = self.forwarded_to.or(part.forwarded_to);
+    }
+
+    /// Adds the level, context, timestamp and receipt of another part of the same request. The caller combines the
+    /// answers and the round trips.
+    pub fn join(&mut self, part: &Reply) {
+        self.level = self.level.min(part.level);
+        self.context.join(&part.context);
+        self.hlc = self.hlc.max(part.hlc);
+        self.receipt.join(&part.receipt);
     }
 }
 
-/// Whether a failed request took effect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Applied {
-    /// The request definitely did not take effect.
-    No,
-    /// The request may have taken effect, or may still take effect.
-    Maybe,
+impl UniqueIndex {
+    /// A request that makes a scanned row the owner of its value, or `None` if the index does not include the value. It is cheaper than a
+    /// transaction, but fails its condition if the owner row exists. The row may have changed since, which does no harm.
+    pub fn first_registration(
+        &self,
+        row: &Row,
+        value: &Bytes,
+        (now, expires_at): (Hlc, Hlc),
+        deadline: Duration,
+    ) -> Option<Request> {
+        let owner = self.owner_of(row, Some(value))?;
+        let command = Command::CompareAndSet(owner, Expect::Absent, Some(row.as_bytes().clone()));
+        Some(Request {
+            ttl: owner_ttl(time_to_live(expires_at, now)),
+            ..Request::new(command, Level::Strong, deadline)
+        })
+    }
 }

@@ -71,10 +71,9 @@ use crate::index::UniqueIndex;
 use crate::key::{KeyspaceId, RegionId, Row};
 use crate::mutants::Rules;
 use crate::record::RequestId;
-use crate::request::Level;
+use crate::request::{Command, Level, Reason, Refusal, Reply, Request};
 use crate::session::Context;
 use crate::topology::Topology;
-use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 pub use crate::limits::transactions::{
     RECORD_TTL_MS, TRANSACTION_BYTES_MAX, TRANSACTION_ITEMS_MAX,

@@ -25,8 +25,6 @@ mod credentials;
 pub(crate) mod fields;
 pub(crate) mod grant;
 pub(crate) mod keys;
-#[cfg(test)]
-mod legacy_tests;
 mod links;
 mod merge;
 mod principal;
@@ -46,14 +44,12 @@ use hansa_consistency::key::NodeId;
 use tokio::sync::watch;
 
 pub(crate) use self::credentials::{Credentials, Who, credentials_of};
-pub use self::grant::GrantLevel;
+pub use self::grant::{Grant, GrantLevel, Need, Verb};
+pub use self::keys::AccessKey;
 pub(crate) use self::links::{BlockedUploads, ForeignUser};
 use self::principal::Users;
 pub(crate) use self::principal::{Denial, Principal};
-pub use self::rules::{ANONYMOUS, ROOT, Token};
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::access::{Grant, Need, Rules, User, Verb};
+pub use self::rules::{ANONYMOUS, ROOT, Rules, Token, User};
 use crate::limits::CONFIRM_EVERY;
 use crate::lock::lock;
 use crate::settings::LiveNames;
@@ -97,7 +93,7 @@ impl Access {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             read => Some(
                 read.map_err(|it| it.to_string())
-                    .and_then(|it| rules::Rules::from_json(&it)),
+                    .and_then(|it| Rules::from_json(&it)),
             ),
         };
         let (on_disk, known) = match read {
@@ -132,7 +128,7 @@ impl Access {
     }
 
     /// The rules, if they are known.
-    pub(crate) fn rules(&self) -> Option<rules::Rules> {
+    pub(crate) fn rules(&self) -> Option<Rules> {
         self.users().map(|it| it.rules.clone())
     }
 
@@ -207,10 +203,10 @@ impl Access {
     ///
     /// # Errors
     /// If the rules cannot be saved. They are still in effect, and the next call tries again.
-    pub(crate) fn take(&self, rules: &rules::Rules) -> io::Result<()> {
+    pub(crate) fn take(&self, rules: &Rules) -> io::Result<()> {
         // Ignore a poisoned lock, because the saved version number stays valid even if another thread panicked.
         let mut on_disk = lock(&self.on_disk);
-        let completeness = |it: &rules::Rules| (it.version, it.count_secrets());
+        let completeness = |it: &Rules| (it.version, it.count_secrets());
         if Some(completeness(rules)) > self.users().map(|it| completeness(&it.rules)) {
             let users = Users::of(rules.clone());
             self.known.send_replace(KnownRules::Rules(Arc::new(users)));

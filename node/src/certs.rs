@@ -25,11 +25,10 @@ use rustls::{ClientConfig, ServerConfig};
 use self::clock::CertificateClock;
 use crate::access::Who;
 use crate::driver::DriverHandle;
-use crate::settings::{Derived, LiveNames, Names, Plain};
-use crate::unstable::Settings;
+use crate::settings::{Derived, LiveNames, Names, Plain, Settings};
 
 /// A node's certificates, and its policy for connections without TLS.
-pub struct Certs {
+pub(crate) struct Certs {
     dir: PathBuf,
     node: String,
     cluster: String,

@@ -30,17 +30,13 @@ use crate::driver::DriverHandle;
 use crate::earlier_defaults;
 use crate::greeting::Greeting;
 use crate::identity::Identity;
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{names_at_start, startup_names};
 use crate::members;
 use crate::metrics::Metrics;
 use crate::service::{Awaited, Service};
-use crate::settings::{Join, Names, SettingsError, TopologySpec};
+use crate::settings::{Join, Names, Settings, SettingsError, TopologySpec};
 use crate::store::directory::{make_durable, replace_file, sync_names};
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
-use crate::unstable::Settings;
 
 /// The name of the copy in the data directory.
 const FILE: &str = "configuration";

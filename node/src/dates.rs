@@ -4,9 +4,8 @@
 //! While the two times disagree, either can be the right one. The earlier one is right in both common cases: while the cluster ignores
 //! a jump of its clocks, and after clocks that were ahead have been corrected.
 
-use hansa_consistency::clock::Now;
+use hansa_consistency::clock::{Now, TimeStatus};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_consistency::unstable::TimeStatus;
 
 use crate::driver::DriverHandle;
 

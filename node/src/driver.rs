@@ -26,7 +26,7 @@
 //! # When replies and messages leave
 //!
 //! The core's memory is ahead of the disk, so the driver must hold back anything that a crash could make untrue. The
-//! core decides what may leave immediately (`consistency/src/unstable/durability.rs`), and the simulator runs the same
+//! core decides what may leave immediately (`consistency/src/durability.rs`), and the simulator runs the same
 //! rules. Everything else leaves in order, after the sync of its group, including messages from the node to itself. A
 //! vote also waits for the *sequence file*, a copy of the store sequence outside the store, which lets the next startup
 //! detect a store that lost its newest writes ([`crate::store::sequence`]). That file is normally synced concurrently
@@ -122,21 +122,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use hansa_consistency::clock::Now;
+use hansa_consistency::clock::{Now, TimeStatus};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Configuration, Proposal};
 use hansa_consistency::effect::Note;
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, OpId, RegionId, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::OPEN_REQUESTS_MAX;
+use hansa_consistency::message::Envelope;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::replica::{Config, Opened, Replica, Status, digest};
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{
-    Command, Envelope, Event, Reason, Refusal, Reply, Request, TimeStatus,
-};
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use tokio::sync::{oneshot, watch};
 
 use self::intents::IntentReports;
@@ -163,9 +162,6 @@ pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;
 pub use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, Demand, NewestTip, Tip};
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::driver::{Outbound, Parts, start};
 
 /// How often to check whether a snapshot has become durable.
 const DURABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);

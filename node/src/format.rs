@@ -5,9 +5,9 @@
 //! and can be rolled back.
 //!
 //! Format 2 adds the [configuration](crate::configuration), and replaces rosters with seals so that a log continues across restarts.
-//! `consistency/src/unstable/capability.rs` lists the changes of the later formats.
+//! `consistency/src/capability.rs` lists the changes of the later formats.
 
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 
 /// The oldest format, which is the format of the first release.
 pub const FORMAT: u8 = 1;

@@ -18,13 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Opened;
-use hansa_consistency::unstable::Capability;
 use hansa_proto::v1::PeerHello;
 
 use crate::driver::DriverHandle;

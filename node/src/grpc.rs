@@ -80,9 +80,6 @@ pub mod status {
 
 /// Conversions between the core's messages and their protobuf form.
 pub mod wire {
-    #[doc(hidden)]
-    #[allow(deprecated, reason = "released paths")]
-    pub use crate::legacy::wire::{envelope_from_wire, envelope_to_wire};
     pub use crate::wire::WireError;
 }
 

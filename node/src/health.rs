@@ -22,8 +22,8 @@ mod membership;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hansa_consistency::availability::ReplicaCount;
 use hansa_consistency::quorum::majority;
-use hansa_consistency::unstable::availability::ReplicaCount;
 use hansa_proto::v1::{KeyspaceStatus, Standing, StatusReply};
 
 use self::membership::{NodesByName, reaches_majority};

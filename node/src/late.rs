@@ -26,8 +26,7 @@ use hansa_consistency::limits::{DEADLINE_MAX_MS, SCAN_ROWS_MAX};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Refusal};
+use hansa_consistency::request::{Command, Level, Refusal};
 use hansa_consistency::value::State;
 use tokio::task::spawn_blocking;
 

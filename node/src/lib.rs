@@ -106,6 +106,7 @@ pub mod defaults;
 mod disk;
 pub mod driver;
 mod earlier_defaults;
+pub mod endpoint;
 mod failure;
 mod feed;
 pub mod format;
@@ -116,7 +117,6 @@ pub mod http;
 pub mod identity;
 pub mod json;
 mod late;
-mod legacy;
 pub mod limits;
 mod lock;
 mod maintenance;
@@ -126,7 +126,7 @@ pub mod mutant;
 pub mod open;
 mod parsing;
 pub mod peers;
-mod permissions;
+pub mod permissions;
 pub mod provider;
 pub mod residency;
 #[doc(hidden)]
@@ -140,27 +140,3 @@ mod subjects;
 pub mod telemetry;
 pub mod traces;
 mod wire;
-
-/// The interface between the node and the other crates of Hansa. It is not covered by the compatibility promise.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::access::grant::{Grant, Need, Verb};
-    pub use crate::access::keys::AccessKey;
-    pub use crate::access::rules::{Rules, User};
-    pub use crate::permissions::restrict_to_owner;
-    pub use crate::server::probe::probe;
-    pub use crate::settings::node::Settings;
-
-    /// The interface for the DynamoDB endpoint.
-    pub mod endpoint {
-        pub use crate::audit::subject::AuditSubject;
-        pub use crate::dates::Dates;
-        pub use crate::driver::budget::{BudgetPart, Charge};
-        pub use crate::failure::{Failure, FailureKind};
-        pub use crate::http::endpoint::{Endpoint, EndpointBody, Rejection, StartEndpoint};
-        pub use crate::service::request::endpoint::{
-            Access, Address, Admitted, Claim, Client, InternalPage, InternalValue, KeyspaceFacts,
-            LocalNode, LoggedPage, LoggedValue, MERGED_ROW_PREFIX, Page, Query, Tables, level_name,
-        };
-    }
-}

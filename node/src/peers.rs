@@ -29,10 +29,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::DetachedRequestIds;
-use hansa_consistency::unstable::{Capability, Envelope};
+use hansa_consistency::message::{DetachedRequestIds, Envelope};
 use hansa_proto::v1::{PeerFrame, peer_frame};
 use prost::Message as _;
 use tokio::runtime::Handle;
@@ -45,9 +45,6 @@ use self::request_ids::QueuedRequestIds;
 use crate::certs::Certs;
 use crate::driver::{DriverHandle, PeerSender};
 use crate::greeting::Greeting;
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::StartArguments;
 use crate::limits::{MESSAGE_BYTES_MAX, OVERSIZED_MESSAGE_LOG_INTERVAL};
 use crate::lock::lock;
 use crate::metrics::{Direction, Metrics};
@@ -317,8 +314,7 @@ impl Peers {
 mod tests {
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
-    use hansa_consistency::message::Snapshot;
-    use hansa_consistency::unstable::Message;
+    use hansa_consistency::message::{Message, Snapshot};
 
     use super::*;
     use crate::residency::tests::names;

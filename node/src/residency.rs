@@ -20,17 +20,14 @@ use std::sync::Arc;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::conflict::Conflict;
+use hansa_consistency::index::StoredIndex;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, prefix_end};
 use hansa_consistency::layout;
+use hansa_consistency::message::Message;
 use hansa_consistency::port::Family;
-use hansa_consistency::unstable::Message;
-use hansa_consistency::unstable::index::StoredIndex;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::erasure::eraser;
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::access::barred_by;
 use crate::limits::FOREIGN_RECORDS_COUNTED;
 use crate::metrics::{Crossing, Metrics};
 use crate::mutant::{DiskMutant, DiskRules};

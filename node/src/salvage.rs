@@ -28,13 +28,12 @@ use crate::configuration::initial_names;
 use crate::identity::Identity;
 use crate::open::heal::remedy::{all_shards, own_shards};
 use crate::open::lock;
-use crate::settings::{Names, value_type_name};
+use crate::settings::{Names, Settings, value_type_name};
 use crate::store::Engine;
 use crate::store::directory::FileLock;
 use crate::store::keyring::Keyring;
 use crate::store::salvage::SalvageReader;
 use crate::store::sequence::SequenceFile;
-use crate::unstable::Settings;
 
 /// The store of a stopped node. Its data directory, if it has a lock file, is locked until this is dropped.
 pub struct Source {

@@ -57,6 +57,7 @@ use sd_notify::NotifyState;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub use self::probe::probe;
 use self::rpc::{Health, Rpc};
 use crate::background::BackgroundThread;
 use crate::certs::Certs;
@@ -69,9 +70,6 @@ use crate::greeting::{Formats, Greeting};
 use crate::http::endpoint::StartEndpoint;
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{serve, serve_on, serve_with};
 use crate::limits::{DISK_FULL_RETRY, DRAIN_WITHIN, STATUS_INTERVAL};
 use crate::maintenance::{self, Compactions};
 use crate::metrics::Metrics;
@@ -83,14 +81,13 @@ use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
 use crate::service::{self, Offer, Service};
 use crate::settings::{
-    HttpSettings, LiveNames, Names, SettingsError, StorageSettings, TopologySpec,
+    HttpSettings, LiveNames, Names, Settings, SettingsError, StorageSettings, TopologySpec,
 };
 use crate::store::damage::DamagedTable;
 use crate::store::directory::record_failure;
 use crate::store::keyring::Keyring;
 use crate::store::{Store, StoreError};
 use crate::traces::Traces;
-use crate::unstable::Settings;
 
 /// How long the driver may take to make everything acknowledged durable.
 const STOP_WITHIN: Duration = Duration::from_secs(5);

@@ -50,11 +50,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::Either;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Capability, Command, Reason, Reply, Request};
+use hansa_consistency::request::{Applied, Command, Level, Reason, Reply, Request};
 use hansa_proto::v1;
 use tonic::Status;
 

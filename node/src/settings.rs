@@ -55,6 +55,7 @@ pub use self::fields::{FIELDS, Field};
 pub(crate) use self::filter::{FILTER_ADVICE, parse_filter};
 pub use self::http::HttpSettings;
 pub(crate) use self::live::{Derived, LiveNames};
+pub use self::node::Settings;
 pub use self::problem::{Place, Problem, SettingsError};
 #[doc(hidden)]
 pub use self::site::HubSettings;
@@ -81,9 +82,6 @@ pub use self::topology::{
     level_name, mixing_name, ttl_from, value_type_name,
 };
 pub use self::units::Span;
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{Described, Loaded, ServerSettings, Settings};
 
 /// Where a node without data gets its first topology. In both cases, it serves no requests until its peers have confirmed it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -272,6 +270,3 @@ impl FromStr for Dial {
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod legacy_tests;

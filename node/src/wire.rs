@@ -43,10 +43,9 @@ use hansa_consistency::limits::{
     DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
 };
 use hansa_consistency::record::RequestId;
-use hansa_consistency::request::{Level, Path, Receipt, usage, usage_of_field};
+use hansa_consistency::request::{Command, Level, Path, Receipt, Request, usage, usage_of_field};
 use hansa_consistency::session::{Context, SessionToken, TokenError};
 use hansa_consistency::topology::{Mixing, ValueType};
-use hansa_consistency::unstable::{Command, Request};
 use hansa_consistency::value::Seen;
 use hansa_proto::v1;
 

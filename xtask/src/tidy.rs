@@ -29,7 +29,6 @@
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
 //! | [`docs`] | Each document has one title, and links and file names resolve. |
-//! | [`legacy`] | Only the `legacy` modules use deprecated items. |
 //! | [`mutants`] | The documented tables of mutants match the code. |
 //! | [`scripts`] | Scenario scripts have unique names. |
 //! | [`long_tests`] | The long tests that take turns in CI exist. |
@@ -42,7 +41,6 @@ mod crates;
 mod docs;
 mod features;
 mod formats;
-mod legacy;
 mod limits;
 mod long_tests;
 mod modules;
@@ -102,7 +100,6 @@ fn check_files(tree: &Tree, sources: &Sources) -> Vec<Violation> {
     violations.extend(mutants::check(tree));
     violations.extend(scripts::check(tree));
     violations.extend(long_tests::check(tree));
-    violations.extend(legacy::check(sources));
     violations.extend(tokens::check(sources));
     violations.extend(wings::check(sources));
     violations.extend(service::check(sources));

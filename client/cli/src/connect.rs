@@ -37,7 +37,7 @@ use hansa_certs::chain::Chain;
 use hansa_client::admin::StatusReply;
 use hansa_client::{Admin, Builder, Certs, Client, Error, ErrorKind, Session, split_endpoint};
 use hansa_node::health::{Answer, Health};
-use hansa_node::unstable::restrict_to_owner;
+use hansa_node::permissions::restrict_to_owner;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

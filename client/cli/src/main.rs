@@ -48,7 +48,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
-use hansa_node::unstable::restrict_to_owner;
+use hansa_node::permissions::restrict_to_owner;
 use rustix::fs::Mode;
 use rustix::process::umask;
 

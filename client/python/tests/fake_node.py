@@ -44,7 +44,8 @@ class Received:
 class FakeNode:
     def __init__(self, name, inbox, **hello):
         region = name.rpartition("-")[0]
-        defaults = {"cluster_id": "fake", "region": region, "epoch": 1, "server_hlc": 100, "supports_cancel": True}
+        defaults = {"cluster_id": "fake", "region": region, "epoch": 1, "server_hlc": 100}
+        defaults |= {"version": "0.5.0", "in_flight_max": 1024, "waiting_max": 1024}
         self.hello = pb.Hello(node=name, **(defaults | hello))
         self.topology = admin_pb2.TopologyReply(epoch=1)
         self.inbox = inbox

@@ -142,7 +142,7 @@ def test_none_is_no_token(fakes, connect, background):
         result = background(list, getattr(session, name)(*arguments, page_token=None))
         request = fakes.next()
         assert (request.body.page_token, request.body.options.session_token) == (b"", b"")
-        request.reply(range_applied=True)
+        request.reply()
         assert result.result() == []
 
 

@@ -153,14 +153,6 @@ def test_batch_uses_one_number_of_a_session_and_rejects_a_short_reply(fakes, con
     assert (error.reason, error.applied, error.unfinished.id) == ("BAD_REPLY", "maybe", identity(request))
 
 
-def test_older_node_needs_an_upgrade(fakes, connect, background, monkeypatch):
-    monkeypatch.setattr("hansa._call.PAUSES_MAX", 0)
-    call = background(connect([fakes.add("eu-1")]).batch_write, "k", increments(1))
-    fakes.next().reject("INVALID", field="body")
-    with pytest.raises(hansa.InvalidError, match=r"NOT_SERVED.*send single writes \(applied: no\)"):
-        call.result()
-
-
 def test_batch_goes_only_to_a_region_that_may_have_all_keys(fakes, connect, background):
     regions = {b"0": ["eu", "us"], b"1": ["us"], b"2": ["eu"]}
     homes = [pb.Home(keyspace="k", prefix=prefix, regions=it) for prefix, it in regions.items()]

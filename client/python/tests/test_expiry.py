@@ -2,8 +2,6 @@
 
 from datetime import UTC, datetime
 
-import pytest
-
 import hansa
 from hansa import Expiry
 
@@ -19,26 +17,18 @@ WRITES = {
 }
 
 
-def test_keep_ttl_is_sent_only_to_a_node_that_supports_it(fakes, connect, background):
+def test_every_write_sends_keep_ttl(fakes, connect, background):
     fakes.add("eu-1")
-    upgraded = fakes.add("us-1", supports_keep_ttl=True)
     client = connect()
     for name, write in WRITES.items():
         call = background(write, client)
         (request := fakes.next()).reject("UNKNOWN_KEYSPACE")
-        assert request.node is upgraded and getattr(request.body, "items", [request.body])[0].keep_ttl, name
+        assert getattr(request.body, "items", [request.body])[0].keep_ttl, name
         assert call.exception().reason == "UNKNOWN_KEYSPACE"
 
 
-def test_keep_ttl_fails_if_all_nodes_would_ignore_it(fakes, connect):
-    fakes.add("eu-1")
-    with pytest.raises(hansa.InvalidError, match=r"NOT_SERVED.*`keep_ttl`.*applied: no"):
-        WRITES["put"](connect())
-    assert fakes.inbox.empty()
-
-
 def test_function_reads_the_expiry_after_its_own_writes(fakes, connect, background):
-    fakes.add("eu-1", supports_keep_ttl=True)
+    fakes.add("eu-1")
 
     def function(tx):
         tx.put("k", "a", "1", ttl=5, keep_ttl=True)

@@ -1,6 +1,7 @@
 """Reads that are limited to some fields, against a node whose replies the tests control."""
 
 import pytest
+from grpc import StatusCode
 
 import hansa
 
@@ -26,16 +27,11 @@ def test_fields_never_widen_a_read(fakes, connect, background, name):
             CALLS[name](client, wrong)
     assert fakes.inbox.empty()
 
-    # An older node reports no projection.
     call = background(CALLS[name], client, ["town"])
     request = fakes.next()
     assert request.body.options.fields == ["town"]
-    request.reply()
-    assert call.exception().reason == "NOT_SERVED"
-    if name == "pull":
-        release = fakes.next()
-        assert release.body.cancel_pull == request.body.pull_id
-        release.reply()
+    request.reject("UNKNOWN_KEYSPACE", StatusCode.NOT_FOUND)
+    assert call.exception().reason == "UNKNOWN_KEYSPACE"
 
 
 def test_scan_reports_the_projection_and_withheld_rows(fakes, connect, background):

@@ -55,15 +55,6 @@ def test_invalid_arguments_are_not_sent(fakes, connect):
     assert fakes.inbox.empty()
 
 
-def test_scan_discards_a_page_that_ignores_its_position(fakes, connect, background):
-    fakes.add("eu-1")
-    client = connect()
-    for position in ({"start_after": hansa.StartAfter("a", sort="1")}, {"slice": (0, 2)}):
-        call = background(list, client.scan("k", **position))
-        fakes.next().reply(rows=[{"key": b"a"}])
-        assert call.exception().reason == "NOT_SERVED"
-
-
 def test_query_leaves_a_building_node_and_advances_its_session(fakes, connect, background):
     eu, us = fakes.add("eu-1"), fakes.add("us-1")
     session = connect().session()
@@ -102,7 +93,7 @@ def test_query_goes_only_to_regions_that_serve_the_keyspace(fakes, connect, back
         (client.scan("parts", start_after=hansa.StartAfter("eu/ada")), eu),
     ):
         call, request = background(list, items), fakes.next()
-        request.reply(**{"position_applied": True} if request.message.HasField("scan") else {})
+        request.reply()
         assert (request.node, call.result()) == (node, [])
 
     # The page belongs to a part whose region must not get the value.
@@ -170,17 +161,10 @@ def test_verify_adds_up_duplicates_and_omitted_rows(fakes, connect, background, 
 
 
 @pytest.mark.parametrize(("option", "other"), [("require_json", "require_types"), ("require_types", "require_json")])
-def test_create_fails_if_the_node_ignores_a_requirement(fakes, connect, background, option, other):
+def test_create_sends_its_requirement(fakes, connect, background, option, other):
     fakes.add("eu-1")
-    client = connect()
-
-    def create(created):
-        call = background(client.create_index, "k", "i", match=[STATUS], unique=True, **{option: True})
-        request = fakes.next()
-        assert getattr(request.body.create, option) and not getattr(request.body.create, other)
-        request.reply(changed=True, indexes=[{"spec": {"unique": True, created: True}}])
-        return call
-
-    assert create(option).result() is True
-    error = create(other).exception()
-    assert error.reason == "NOT_SERVED" and f"`{option}`" in error.message
+    call = background(connect().create_index, "k", "i", match=[STATUS], unique=True, **{option: True})
+    request = fakes.next()
+    assert getattr(request.body.create, option) and not getattr(request.body.create, other)
+    request.reply(changed=True)
+    assert call.result() is True

@@ -5,13 +5,13 @@ from grpc import StatusCode
 
 import hansa
 
-TOO_OLD = (StatusCode.UNIMPLEMENTED, "", "")
+NOT_SERVED = (StatusCode.UNIMPLEMENTED, "", "")
 UNKNOWN = (StatusCode.UNAVAILABLE, "", "")
 NO_QUORUM = (StatusCode.UNAVAILABLE, "QUORUM_UNREACHABLE", "NO")
 REFUSED = (StatusCode.FAILED_PRECONDITION, "CHANGE_REFUSED", "NO")
 
 
-@pytest.mark.parametrize("error", [TOO_OLD, UNKNOWN, NO_QUORUM])
+@pytest.mark.parametrize("error", [NOT_SERVED, UNKNOWN, NO_QUORUM])
 def test_change_moves_to_another_node(fakes, connect, error):
     eu, us = fakes.add("eu-1"), fakes.add("us-1")
     eu.keyspace_errors = [error]
@@ -25,7 +25,7 @@ def test_change_moves_to_another_node(fakes, connect, error):
 @pytest.mark.parametrize(
     ("errors", "outcome"),
     [
-        ([TOO_OLD], ("NOT_SERVED", "no")),
+        ([NOT_SERVED], ("NOT_SERVED", "no")),
         ([NO_QUORUM, REFUSED], ("CHANGE_REFUSED", "no")),
         ([UNKNOWN, REFUSED], ("UNKNOWN_OUTCOME", "maybe")),
     ],
@@ -36,13 +36,6 @@ def test_permanent_error_ends_the_retries(fakes, connect, errors, outcome):
     with pytest.raises(hansa.HansaError) as raised:
         connect(stay_in_region=True).drop_keyspaces(["a"])
     assert (raised.value.reason, raised.value.applied, raised.value.attempts) == (*outcome, len(errors))
-
-
-@pytest.mark.parametrize("error", [TOO_OLD, (StatusCode.UNIMPLEMENTED, "NOT_SERVED", "NO")])
-def test_old_node_must_be_upgraded(fakes, connect, error):
-    fakes.add("eu-1").keyspace_errors = [error]
-    with pytest.raises(hansa.InvalidError, match=r"NOT_SERVED.*upgrade it to 0\.5\.0.*applied: no"):
-        connect().drop_keyspaces(["a"])
 
 
 def test_single_name_is_not_a_list_of_letters(fakes, connect):

@@ -303,23 +303,12 @@ def test_discovery_finds_all_real_nodes(cluster):
         assert {it.url for it in client.endpoints()} == {cluster.url(it) for it in cluster.regions}
 
 
-def test_range_that_an_older_node_ignored_is_an_error(fakes, two_regions, background):
-    call = background(list, two_regions[0].scan("k", "a", gte="b"))
-    fakes.next().reply(rows=[{"key": b"a"}])
-    assert (call.exception().reason, call.exception().applied) == ("NOT_SERVED", "no")
-    call = background(list, two_regions[0].scan("k", "a", descending=False))
-    request = fakes.next()
-    assert not request.body.HasField("range")
-    request.reply()
-    assert call.result() == []
-
-
 def test_count_adds_up_all_pages(fakes, two_regions, background):
     call = background(two_regions[0].members("k", "a").count)
-    fakes.next().reply(range_applied=True, count=3, next_page_token=b"next")
+    fakes.next().reply(count=3, next_page_token=b"next")
     request = fakes.next()
     assert request.body.page_token == b"next"
-    request.reply(range_applied=True, count=4)
+    request.reply(count=4)
     assert call.result() == 7
 
 

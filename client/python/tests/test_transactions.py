@@ -90,7 +90,7 @@ def test_keyspaces_with_different_regions_are_not_tried_elsewhere(fakes, client,
     assert (call.exception().reason, call.exception().attempts) == ("RESIDENCY", 1)
 
 
-def test_older_node_reports_that_it_needs_an_upgrade(fakes, connect, background):
+def test_request_that_the_node_does_not_know_is_not_served(fakes, connect, background):
     fakes.add("eu-1")
     call = background(connect().transact().delete("k", "a").commit)
     for _ in range(3):

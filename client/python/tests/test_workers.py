@@ -390,7 +390,7 @@ def test_async_handler_of_a_blocking_client_is_rejected(node, connect, backgroun
         run.result(PATIENCE)
 
 
-def test_extend_returns_lost_deliveries_and_rejects_an_older_node(node, connect, background):
+def test_extend_returns_lost_deliveries(node, connect, background):
     worker = connect().consumer("k", "c")
     pulling = background(worker.pull)
     node.pull().reply(deliveries=[delivery("a"), delivery("b")])
@@ -400,10 +400,6 @@ def test_extend_returns_lost_deliveries_and_rejects_an_older_node(node, connect,
     assert [(it.handle, it.answer_ms) for it in request.body.extensions] == [("a", 90000), ("b", 90000)]
     request.reply(extended=1, lost=["b"])
     assert extending.result() == [b]
-    extending = background(worker.extend, a, 90)
-    node.ack().reply()
-    with pytest.raises(hansa.InvalidError, match="NOT_SERVED.*upgrade"):
-        extending.result()
 
 
 def test_late_and_lost_acknowledgments_cause_one_warning(node, connect, background, caplog):

@@ -74,10 +74,6 @@ export class Acks {
       const extensions = handlesAt(node, deliveries).map((handle) => ({ handle, answerMs }));
       const reply = await this.#request(node, { extensions }, options);
       const lost = new Set(reply.lost);
-      if (reply.extended === 0 && extensions.some((it) => !lost.has(it.handle))) {
-        const why = `node \`${node}\` cannot extend deliveries: upgrade it to 0.5.0 or later, or raise the consumer's \`answerWithinMs\``;
-        throw invalid(why, undefined, "NOT_SERVED");
-      }
       const own = deliveries.filter((it) => it.node === node);
       for (const delivery of own) {
         const lease = leases.get(delivery);

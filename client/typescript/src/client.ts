@@ -337,7 +337,6 @@ export class Client extends Operations {
   async #changeIndex(keyspace: string, name: string, action: IndexAction, options: CallOptions): Promise<boolean> {
     const value = { keyspace, name: indexes.text(name, "name"), action };
     const { reply } = await execute(this.#router, { case: "indexes", value }, changePlan(options));
-    if (action?.case === "create") indexes.checkRequirements(action.value, reply);
     return reply.changed;
   }
 }

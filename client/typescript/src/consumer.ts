@@ -162,7 +162,7 @@ export class Consumer {
 
   /**
    * Sets the deadline of deliveries to `answerWithinMs` from now, which must be from 1000 to 600000. Returns the deliveries
-   * that are no longer valid, as `ack` does. Fails with `NOT_SERVED` at a node before version 0.5.0.
+   * that are no longer valid, as `ack` does.
    */
   extend(deliveries: readonly Delivery[], answerWithinMs: number, options: CallOptions = {}): Promise<Delivery[]> {
     const origin = { call: "extend", keyspace: this.#names.keyspace };
@@ -278,9 +278,8 @@ export class Consumer {
         deliveries = await lifetime.waitAtMost(CANCEL_EVERY_MS, request);
       }
     } catch (error) {
-      // The node may have sent changes in a reply that never arrived, or that ignored the fields.
-      const isDiscarded = error instanceof HansaError && error.reason === "NOT_SERVED";
-      if (isDiscarded || isTemporary(error)) await send(node, { cancelPull: pullId });
+      // The node may have sent changes in a reply that never arrived.
+      if (isTemporary(error)) await send(node, { cancelPull: pullId });
       return;
     }
     if (deliveries[0]) await send(deliveries[0].node, { released: deliveries.map((it) => it.handle) });

@@ -222,10 +222,14 @@ export class Endpoint {
   /** Checks the handshake against the configuration and the other endpoints. */
   #accept(pipe: Pipe): void {
     const { hello } = pipe;
-    const reject = (why: string) => {
+    const reject = (why: string, reason = "WRONG_ENDPOINT") => {
       pipe.retire();
-      return invalid(`${this.url} ${why}`, "endpoints", "WRONG_ENDPOINT");
+      return invalid(`${this.url} ${why}`, "endpoints", reason);
     };
+    if (!isSupported(hello.version)) {
+      const why = `runs Hansa \`${hello.version}\`, but this client needs version 0.5.0 or later: upgrade the node`;
+      throw reject(why, "NOT_SERVED");
+    }
     // An endpoint that has never answered for the current cluster may belong to a test copy.
     if (this.node !== undefined) this.shared.moveIfRestored(pipe);
     const clusterId = (this.shared.clusterId ??= hello.clusterId);
@@ -290,4 +294,10 @@ export class Endpoint {
     };
     run().catch(ignore);
   }
+}
+
+/** Whether a node has version 0.5.0 or later. An older node would ignore some options of a request. */
+function isSupported(version: string): boolean {
+  const [, major = 0, minor = 0] = /^(\d+)\.(\d+)/.exec(version) ?? [];
+  return Number(major) > 0 || Number(minor) >= 5;
 }

@@ -140,11 +140,6 @@ class Call {
         requestId: this.#named && ids.formatRequestId(this.#named),
       });
       if (receipt.level === "regional" && receipt.servedIn) this.router.pinRegion(receipt.servedIn);
-      // An older node ignores the fields and returns whole values.
-      if (this.plan.options?.fields && !receipt.projection) {
-        const message = "this node does not support `fields`: upgrade it, or connect to an upgraded node";
-        throw invalid(message, undefined, "NOT_SERVED");
-      }
       return { reply, receipt, itemErrors: this.#itemErrors };
     } catch (thrown) {
       const error = thrown instanceof Interrupted ? this.#interruption(thrown) : thrown;
@@ -227,7 +222,9 @@ class Call {
           continue;
         }
         // An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
-        if (error.temporary || error.reason === "WRONG_ENDPOINT") this.#failures.set(endpoint, error);
+        if (error.temporary || ["WRONG_ENDPOINT", "NOT_SERVED"].includes(error.reason)) {
+          this.#failures.set(endpoint, error);
+        }
         // An endpoint that is down would otherwise hide this error forever.
         if (error.reason === "CURSOR_TOO_OLD") tooOld = error;
         if (failed.failure === "noQuorum") this.#noQuorum ??= error;
@@ -518,11 +515,6 @@ class Call {
       const hasRegion = residency.regions.some((it) => this.#residency?.regions.includes(it) ?? true);
       throw new FailedAttempt(hasRegion ? "node" : "permanent", residency);
     }
-    // An older node would ignore the option, and store the wrong expiry.
-    if (!pipe.hello.supportsKeepTtl && wire.hasKeepTtl(this.body)) {
-      const why = "this node does not support `keepTtl`: upgrade it, or connect to an upgraded node";
-      throw new FailedAttempt("node", invalid(why, "keepTtl", "NOT_SERVED"));
-    }
     if (this.#first && this.#target === "sameNode" && this.#first.node !== node) {
       throw new FailedAttempt("permanent", unreachable(`cannot retry: another node has taken over ${endpoint.url}`));
     }
@@ -538,10 +530,7 @@ class Call {
   #rejection(endpoint: Endpoint, pipe: Pipe, error: HansaError): FailedAttempt {
     // A node finds no body in a request that is newer than the node.
     if (error.field === "body") {
-      const why =
-        this.body.case === "batchWrite"
-          ? "this node does not support batch writes: upgrade it to 0.3.0 or later, or send single writes"
-          : "this node's version does not support the request: upgrade the node";
+      const why = "this node's version does not support the request: upgrade the node";
       return new FailedAttempt("node", invalid(why, undefined, "NOT_SERVED"));
     }
     // No region may combine these keyspaces.

@@ -192,16 +192,6 @@ export function spec(given: IndexSpec) {
   };
 }
 
-/** @internal Rejects the reply of an older node, which creates the index without the option that it does not know. */
-export function checkRequirements(sent: Pick<IndexSpec, "requireJson" | "requireTypes">, reply: pb.IndexesReply): void {
-  for (const option of ["requireJson", "requireTypes"] as const) {
-    if (!sent[option] || reply.indexes.every((it) => it.spec?.[option])) continue;
-    const problem = `the index exists, but this node does not support \`${option}\``;
-    const description = `${problem}: upgrade all nodes, and create the index again`;
-    throw new HansaError({ kind: "invalid", applied: "maybe", reason: "NOT_SERVED", description });
-  }
-}
-
 /** @internal */
 export function info(index: pb.IndexInfo): IndexInfo {
   const { keyspace, name, spec, ready, checking, waitingFor, nodes } = index;

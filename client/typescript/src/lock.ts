@@ -152,7 +152,7 @@ export class Lock {
             throw new HansaError({ kind: "indeterminate", applied: "maybe", reason: "UNKNOWN_OUTCOME", description });
           }
           if (fence === 0n) {
-            const why = "the reply has no fencing number: use a register keyspace, and upgrade all nodes";
+            const why = "the reply has no fencing number: use a register keyspace";
             throw invalid(why, undefined, "NOT_SERVED");
           }
           if (performance.now() < sentAt + VALID_PART * register.leaseMs) return new Lock(register, fence, sentAt);

@@ -12,7 +12,6 @@ import { isBufferJson, serializable } from "./json.js";
 import { checkOptions } from "./options.js";
 import { Pages, type Fetch } from "./pages.js";
 import { parseUnfinished } from "./request-ids.js";
-import { startsWith } from "./residency.js";
 import type { Effect } from "./retry.js";
 import type { Router } from "./router.js";
 import type { SessionState } from "./session-state.js";
@@ -389,10 +388,7 @@ export abstract class Operations {
   #scan(call: string, value: ScanFilter, options: t.RangeOptions & { keysOnly?: boolean }): Pages<t.Row> {
     const body = { case: "scan", value } as const;
     const select = options.keysOnly ? pb.RangeSelect.KEYS : pb.RangeSelect.UNSPECIFIED;
-    const fetch = this.#fetcher(call, body, select, options, ({ rows }) =>
-      // A node of version 0.1.0 ignores the prefix.
-      rows.filter((it) => startsWith(it.key, value.keyPrefix ?? wire.EMPTY)).map(wire.row),
-    );
+    const fetch = this.#fetcher(call, body, select, options, ({ rows }) => rows.map(wire.row));
     return new Pages(firstToken(options), fetch, this.#counter(call, body, options));
   }
 
@@ -415,7 +411,6 @@ export abstract class Operations {
       const start = pageToken?.length ? { startAfter: undefined } : {};
       const request = { case: body.case, value: { ...body.value, ...start, range, pageSize, pageToken } } as ListBody;
       const { reply, receipt } = await execute(this.#router, request, plan);
-      checkApplied(request, reply);
       const nextPageToken = nextToken(reply);
       const nextPageTokenText = nextPageToken && wire.tokenText(nextPageToken);
       return { items: items(reply as ReplyOf<O>), nextPageToken, nextPageTokenText, receipt };
@@ -497,20 +492,6 @@ function wish(it: t.Wish): pb.Wish {
 
 function firstToken(options: t.PageOptions): Uint8Array | undefined {
   return wire.token(options.pageToken, "pageToken");
-}
-
-/** Discards the page of an older node, which ignores the options that it does not know and returns more rows. */
-function checkApplied(request: ListBody, reply: ReplyOf<ListBody["case"]>): void {
-  const unsupported = (options: string) =>
-    invalid(
-      `this node does not support ${options}: upgrade it, or connect to an upgraded node`,
-      undefined,
-      "NOT_SERVED",
-    );
-  if ("rangeApplied" in reply && request.value.range && !reply.rangeApplied) throw unsupported("ranges");
-  if (request.case !== "scan" || !("positionApplied" in reply) || reply.positionApplied) return;
-  const { startAfter, slice, slices = 1 } = request.value;
-  if (startAfter || slice || slices > 1) throw unsupported("`startAfter` and `slice`");
 }
 
 function nextToken(reply: { nextPageToken: Uint8Array }): Buffer | undefined {

@@ -14,8 +14,6 @@ import * as wire from "./wire.js";
 
 /** The number of requests that may wait for the transport. Others wait in the client, where they are known to be unsent. */
 const OUTBOX_REQUESTS = 64;
-/** The limit of requests in flight if the node does not report one. */
-const IN_FLIGHT_DEFAULT = 1024;
 /** A request is large if its encoding has more bytes than this. */
 const SMALL_REQUEST_BYTES_MAX = 16 << 10;
 /**
@@ -131,9 +129,8 @@ export class Pipe {
     this.#connection = connection;
     this.#stream = stream;
     this.#observer = observer;
-    const inFlight = hello.inFlightMax || IN_FLIGHT_DEFAULT;
-    this.#slots = new Semaphore(inFlight);
-    this.#waitingSlots = new Semaphore(hello.waitingMax || Math.ceil((inFlight * 3) / 4));
+    this.#slots = new Semaphore(hello.inFlightMax);
+    this.#waitingSlots = new Semaphore(hello.waitingMax);
     const monitored = {
       bytesRead: () => connection.bytesRead,
       ping: () => this.#sendPing(),
@@ -245,8 +242,6 @@ export class Pipe {
   async #reserve(scope: Scope, body: wire.RequestBody): Promise<Permits[]> {
     const waits = body.case === "changes" || body.case === "pull";
     const slots: Permits[] = [[waits ? this.#waitingSlots : this.#slots, 1]];
-    // An older node has one limit for all requests.
-    if (waits && this.hello.waitingMax === 0) slots.push([this.#slots, 1]);
     const size = spareBytes(body, SMALL_REQUEST_BYTES_MAX) < 0 ? encode(this.#nextId, body).length : 0;
     // The bytes come first, so that a request does not hold a slot while it waits for them.
     if (size > SMALL_REQUEST_BYTES_MAX) slots.unshift([this.#largeBytes, size]);
@@ -270,8 +265,7 @@ export class Pipe {
   /** Does nothing if the request has been answered. */
   #cancel(id: bigint): void {
     const request = this.#open.get(id);
-    // A node that cannot cancel counts the request until it replies, so the slots stay taken.
-    if (!request || !this.hello.supportsCancel) return;
+    if (!request) return;
     this.#open.delete(id);
     const cancel = toBinary(PipeRequestSchema, create(PipeRequestSchema, { id, cancel: true }));
     this.#stream.write(cancel, () => release(request.slots));

@@ -101,6 +101,6 @@ function keysOf(
   }
 }
 
-export function startsWith(key: Uint8Array, prefix: Uint8Array): boolean {
+function startsWith(key: Uint8Array, prefix: Uint8Array): boolean {
   return Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
 }

@@ -7,7 +7,7 @@ import { HansaError, invalid, kindOf, unreachable } from "./errors.js";
 
 export function statusError({ code, message, details }: Status, isChange: boolean): HansaError {
   if (isChange && code === Code.UNIMPLEMENTED) {
-    return invalid("this node cannot change keyspaces: upgrade it to 0.5.0 or later", undefined, "NOT_SERVED");
+    return invalid(message || "this address does not serve the call", undefined, "NOT_SERVED");
   }
   const info = details && errorInfo(details);
   if (info?.reason) {

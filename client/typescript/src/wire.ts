@@ -160,7 +160,7 @@ export function slice(it: { index: number; of: number } | undefined): { slice?: 
   return { slice: count(it.index, "slice"), slices: count(it.of, "slice") };
 }
 
-/** Returns undefined for an empty range, so that older nodes can also serve the request. */
+/** Returns undefined for an empty range. */
 export function range(options: RangeOptions, select: pb.RangeSelect): pb.Range | undefined {
   const bound = <Name extends "gte" | "gt" | "lte" | "lt">(inclusive: Name, exclusive: Name) => {
     const [name, other] = [inclusive, exclusive].filter((it) => options[it] !== undefined);
@@ -275,12 +275,6 @@ export function content(it: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change):
     etag: buffer(it.etag),
     expiresAt: date(it.expiresAtMs),
   };
-}
-
-/** Returns whether the request or one of its items has the option `keepTtl`. */
-export function hasKeepTtl(body: RequestBody): boolean {
-  if (body.case === "transact" || body.case === "batchWrite") return body.value.items.some((it) => it.keepTtl);
-  return "keepTtl" in body.value && body.value.keepTtl;
 }
 
 /** The wire format uses 0 for an absent fencing number. */

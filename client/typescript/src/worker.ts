@@ -253,11 +253,7 @@ export class Worker {
         .extend([delivery], Math.max(Math.ceil(owed - now), ANSWER_MIN_MS))
         .then(
           () => void (lease.owed = undefined),
-          async (error: unknown) => {
-            // With an older node, the change keeps its first deadline, and a late result causes a warning.
-            if (error instanceof HansaError && error.reason === "NOT_SERVED") lease.owed = undefined;
-            else await sleep(this.#onError(error));
-          },
+          (error: unknown) => sleep(this.#onError(error)),
         )
         .finally(() => (lease.renewal = undefined));
     }

@@ -274,7 +274,7 @@ describe("missing values", TIMEOUT, () => {
 
   test("an empty value with a narrow meaning is sent", async (t) => {
     const [client, node] = await oneNode(t);
-    node.handle = (it) => it.succeed({ rangeApplied: true, rows: [{ key: Buffer.from("a") }] });
+    node.handle = (it) => it.succeed({ rows: [{ key: Buffer.from("a") }] });
     const [row] = await client.query("k", "a", { lte: "" }).toArray();
     await client.clear("k", "a", { sort: "" });
     await call(client, "clear", "k", "a", row);
@@ -302,7 +302,7 @@ describe("missing values", TIMEOUT, () => {
 
 test("a call without a level leaves the choice to the node", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
-  node.handle = (it) => it.succeed({ rangeApplied: true, results: [{}] });
+  node.handle = (it) => it.succeed({ results: [{}] });
   const writes = ["put", "touch", "delete", "clear", "increment", "add", "remove", "atomic", "batchWrite"];
   for (const name of [...ROW_READS, ...writes]) await call(client, name, ...(CALLS[name] ?? []));
   for (const name of ["scan", "query", "queryIndex", "fields", "members", "partitionKeys"]) {

@@ -176,13 +176,6 @@ describe("batchWrite on fake nodes", TIMEOUT, () => {
     assert.equal(error.unfinished, `${requestId?.session}-2-${HLC}/session/east-1`);
   });
 
-  test("an older node needs an upgrade", async (t) => {
-    const [client, node] = await oneNode(t);
-    node.handle = (it) => it.reject("INVALID", { field: "body" });
-    const expected = { reason: "NOT_SERVED", applied: "no", description: /send single writes/ };
-    await assert.rejects(client.batchWrite("k", increments(1)), expected);
-  });
-
   test("a batch goes only to a region that may have all keys", async (t) => {
     const nodes = [await startNode(t, "east-1"), await startNode(t, "west-1")];
     const homes = [["east", "west"], ["west"], ["east"]].map((regions, it) =>

@@ -330,21 +330,11 @@ describe("cancellation", TIMEOUT, () => {
 });
 
 describe("pages", TIMEOUT, () => {
-  test("a range that an older node ignored is an error", async (t) => {
-    const [client, node] = await oneNode(t);
-    await failure(client.scan("k", { key: "a", gte: "1" }).toArray(), { reason: "NOT_SERVED", applied: "no" });
-    await client.scan("k", { key: "a", descending: false }).toArray();
-    assert.deepEqual(
-      node.requests.map(({ body }) => body.case === "scan" && !!body.value.range),
-      [true, false],
-    );
-  });
-
   test("a count and a clear add up all pages", async (t) => {
     const [client, node] = await oneNode(t);
     const first = (it: Request) =>
-      it.succeed({ rangeApplied: true, count: 3n, deleted: 3n, nextPageToken: Buffer.from("next") });
-    const last = (it: Request) => it.succeed({ rangeApplied: true, count: 4n, deleted: 4n });
+      it.succeed({ count: 3n, deleted: 3n, nextPageToken: Buffer.from("next") });
+    const last = (it: Request) => it.succeed({ count: 4n, deleted: 4n });
     const requests = script(
       [node],
       first,

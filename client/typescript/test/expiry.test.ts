@@ -9,11 +9,9 @@ import { failure, TIMEOUT } from "./support.js";
 const keepTtl = true;
 
 describe("expiry", TIMEOUT, () => {
-  test("keepTtl is sent only to a node that supports it", async (t) => {
-    const [old, upgraded] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
-    upgraded.hello.supportsKeepTtl = true;
-    upgraded.handle = (it) => it.reject("UNKNOWN_KEYSPACE");
-    const client = await connect(t, [old, upgraded]);
+  test("every write sends keepTtl", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => it.reject("UNKNOWN_KEYSPACE");
     for (const write of [
       () => client.put("k", "a", "v", { keepTtl }),
       () => client.cas("k", "a", "v", { ifValue: "old", keepTtl }),
@@ -25,18 +23,15 @@ describe("expiry", TIMEOUT, () => {
     ]) {
       await failure(write(), { reason: "UNKNOWN_KEYSPACE" });
     }
-    assert.deepEqual([old.requests.length, upgraded.requests.length], [0, 7]);
-  });
-
-  test("keepTtl fails if all nodes would ignore it", async (t) => {
-    const [client, node] = await oneNode(t);
-    await failure(client.put("k", "a", "v", { keepTtl }), { reason: "NOT_SERVED", applied: "no", field: "keepTtl" });
-    assert.deepEqual(node.requests, []);
+    const writes = node.requests.map(({ body: { value } }) => ("items" in value ? value.items[0] : value));
+    assert.deepEqual(
+      writes.map((it) => it && "keepTtl" in it && it.keepTtl),
+      Array<boolean>(7).fill(true),
+    );
   });
 
   test("a function reads the expiry after its own writes", async (t) => {
     const node = await startNode(t, "east-1");
-    node.hello.supportsKeepTtl = true;
     const requests = script(
       [node],
       (it) => it.succeed({ found: true, etag: Buffer.from("e"), expiresAtMs: 7000n }),
@@ -65,7 +60,7 @@ describe("expiry", TIMEOUT, () => {
   });
 });
 
-test("`touch` sends its time to live and returns the expiry, and an older node rejects it", TIMEOUT, async (t) => {
+test("`touch` sends its time to live and returns the expiry", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
   node.handle = (it) => it.succeed({ found: true, expiresAtMs: 7000n });
   const { found, expiresAt } = await client.touch("k", "a", { ttlMs: 5000 });
@@ -74,6 +69,4 @@ test("`touch` sends its time to live and returns the expiry, and an older node r
   assert.deepEqual([request.body.value.ttlMs, found, expiresAt], [5000n, true, new Date(7000)]);
   await failure(client.touch("k", "a", { ttlMs: 0 }), { field: "ttlMs" });
   await failure(client.touch("k", "a", 5000 as never), { field: "options" });
-  node.handle = (it) => it.reject("INVALID", { code: 3, field: "body" });
-  await failure(client.touch("k", "a"), { reason: "NOT_SERVED", applied: "no" });
 });

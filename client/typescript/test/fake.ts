@@ -83,8 +83,9 @@ export class FakeNode {
       region: node.replace(/-\d+$/, ""),
       epoch: 1n,
       serverHlc: HLC,
+      version: "0.5.0",
+      inFlightMax: 1024,
       waitingMax: 16,
-      supportsCancel: true,
     });
     const topology: grpc.handleUnaryCall<Buffer, Uint8Array> = (_, reply) =>
       reply(null, toBinary(TopologyReplySchema, create(TopologyReplySchema, this.topology)));
@@ -92,7 +93,7 @@ export class FakeNode {
     this.#server.register("/hansa.v1.Kv/Pipe", (stream: Stream) => this.#serve(stream), copy, copy, "bidi");
   }
 
-  /** Serves `Admin.ChangeKeyspaces`, which the node otherwise lacks, as version 0.4.0 does. */
+  /** Serves `Admin.ChangeKeyspaces`, which the node otherwise lacks. */
   onChangeKeyspaces(handle: (reply: grpc.sendUnaryData<Buffer>) => void): void {
     const serve: grpc.handleUnaryCall<Buffer, Buffer> = (_, reply) => handle(reply);
     this.#server.register("/hansa.v1.Admin/ChangeKeyspaces", serve, copy, copy, "unary");

@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 import type { Client, ProjectionOptions } from "hansa-client";
 
-import { oneNode, received, script } from "./fake.js";
+import { oneNode, script } from "./fake.js";
 import { failure, TIMEOUT } from "./support.js";
 
 const CALLS: Record<string, (client: Client, options: ProjectionOptions) => Promise<unknown>> = {
@@ -36,10 +36,9 @@ for (const [name, call] of Object.entries(CALLS)) {
     }
     assert.equal(node.requests.length, 0);
 
-    // The fake reports no projection, like an older node.
-    assert.equal((await failure(call(client, { fields: ["town"] }))).reason, "NOT_SERVED");
+    node.handle = (it) => it.reject("UNKNOWN_KEYSPACE", { code: 5 });
+    await failure(call(client, { fields: ["town"] }), { reason: "UNKNOWN_KEYSPACE" });
     assert.deepEqual(node.requests[0]?.body.value.options?.fields, ["town"]);
-    if (name === "pull") assert.equal((await received(node, 1)).body.case, "ack");
   });
 }
 

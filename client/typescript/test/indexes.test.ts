@@ -63,13 +63,6 @@ test("invalid arguments are not sent", TIMEOUT, async (t) => {
   assert.deepEqual(node.requests, []);
 });
 
-test("a scan discards a page that ignores its position", TIMEOUT, async (t) => {
-  const [client] = await oneNode(t);
-  for (const position of [{ startAfter: { key: "a", sort: "1" } }, { slice: { index: 0, of: 2 } }]) {
-    await failure(client.scan("k", position).toArray(), { reason: "NOT_SERVED" });
-  }
-});
-
 test("a query leaves a building node and advances its session", TIMEOUT, async (t) => {
   const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
   const session = (await connect(t, [east, west])).session();
@@ -106,7 +99,7 @@ test("a query goes only to regions that serve the keyspace", TIMEOUT, async (t) 
   for (const option of ["order", "prefix", "gte", "gt", "lte", "lt"]) {
     await client.queryIndex("open", "i", [], { [option]: "west/ada" }).toArray();
   }
-  script([west], (it) => it.succeed({ positionApplied: true }));
+  script([west], (it) => it.succeed());
   await client.scan("open", { keyPrefix: "west/ada", startAfter: { key: "bob" } }).toArray();
   // The page belongs to a part whose region must not get the value.
   script([west], (it) => it.reject("RESIDENCY", { regions: ["east"] }));
@@ -115,7 +108,7 @@ test("a query goes only to regions that serve the keyspace", TIMEOUT, async (t) 
   assert.equal(east.requests.length, 0);
   west.handle = (it) => it.reject("NOT_HERE");
   await client.queryIndex("parts", "i", []).toArray();
-  east.handle = (it) => it.succeed({ positionApplied: true });
+  east.handle = (it) => it.succeed();
   await client.scan("parts", { startAfter: { key: "east/ada" } }).toArray();
   assert.deepEqual(
     east.requests.map((it) => it.body.case),
@@ -166,18 +159,17 @@ test("a creation is repeated elsewhere after a broken connection", TIMEOUT, asyn
   assert.ok(requests.every((it) => !it.requestId && !it.body.value.options?.level));
 });
 
-test("a creation fails if the node ignores a requirement", TIMEOUT, async (t) => {
+test("a creation sends its requirement", TIMEOUT, async (t) => {
   const [client, node] = await oneNode(t);
   for (const [option, other] of [
     ["requireJson", "requireTypes"],
     ["requireTypes", "requireJson"],
   ] as const) {
-    const spec = { match: [STATUS], unique: true, [option]: true };
-    node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, [option]: true } }] });
-    assert.equal(await client.createIndex("k", "i", spec), true);
-    node.handle = (it) => it.succeed({ changed: true, indexes: [{ spec: { unique: true, [other]: true } }] });
-    const error = await failure(client.createIndex("k", "i", spec), { reason: "NOT_SERVED" });
-    assert.match(error.message, new RegExp(option));
+    node.handle = (it) => it.succeed({ changed: true });
+    assert.equal(await client.createIndex("k", "i", { match: [STATUS], unique: true, [option]: true }), true);
+    const body = node.requests.at(-1)?.body;
+    assert.ok(body?.case === "indexes" && body.value.action.case === "create");
+    assert.deepEqual([body.value.action.value[option], body.value.action.value[other]], [true, false]);
   }
 });
 

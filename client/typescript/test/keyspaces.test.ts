@@ -12,12 +12,11 @@ import { failure, TIMEOUT } from "./support.js";
 const EMPTY = Buffer.of();
 
 describe("keyspaces", TIMEOUT, () => {
-  test("a change skips an older node, and fails if all nodes are older", async (t) => {
-    const [old, upgraded] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
-    const client = await connect(t, [old, upgraded]);
-    const description = "this node cannot change keyspaces: upgrade it to 0.5.0 or later";
-    await failure(client.dropKeyspaces(["a"]), { reason: "NOT_SERVED", applied: "no", attempts: 2, description });
-    upgraded.onChangeKeyspaces((reply) => reply(null, EMPTY));
+  test("a change skips an address that does not serve it, and fails if no address does", async (t) => {
+    const [east, west] = [await startNode(t, "east-1"), await startNode(t, "west-1")];
+    const client = await connect(t, [east, west]);
+    await failure(client.dropKeyspaces(["a"]), { reason: "NOT_SERVED", applied: "no", attempts: 2 });
+    west.onChangeKeyspaces((reply) => reply(null, EMPTY));
     await client.dropKeyspaces(["a"]);
   });
 

@@ -57,7 +57,7 @@ describe("transact", TIMEOUT, () => {
     }
   });
 
-  test("a locked row is not a failed condition, and an older node needs an upgrade", async (t) => {
+  test("a locked row is not a failed condition, and an unknown request is not served", async (t) => {
     const [client, node] = await oneNode(t);
     node.handle = (it) => it.reject("CONTENDED");
     await failure(client.cas("k", "a", "v", { ifAbsent: true }), { kind: "unavailable", temporary: true });

@@ -270,13 +270,11 @@ describe("run", TIMEOUT, () => {
 });
 
 describe("the loop over batches", TIMEOUT, () => {
-  test("`extend` returns the lost deliveries, and fails at a node that ignores it", async (t) => {
+  test("`extend` returns the lost deliveries", async (t) => {
     const world = await setUp(t);
     const [pulled] = await Promise.all([world.consumer.pull(), world.deliver("a", "b")]);
     world.onAck = (it) => it.succeed({ extended: 1, lost: ["b"] });
     assert.deepEqual(await world.consumer.extend(pulled, 5000), [pulled[1]]);
-    world.onAck = (it) => it.succeed();
-    await failure(world.consumer.extend(pulled, 5000), { reason: "NOT_SERVED", applied: "no" });
   });
 
   test("lost acknowledgments cause one warning", async (t) => {

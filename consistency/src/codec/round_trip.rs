@@ -35,12 +35,6 @@ const OMITTED_FIELDS: [(&str, &str); 7] = [
 /// Private helper types that need no test of their own, because the tests of `Roster` and `Topology` cover them.
 const TESTED_AS_PARTS: [&str; 2] = ["End", "Placed"];
 
-/// The folder of the released types.
-const LEGACY_FOLDER: &str = "legacy";
-
-/// The file that lists the released types. A test inside their deprecated module would itself be deprecated, and cause a warning.
-const LEGACY_TESTS: &str = "legacy_tests.rs";
-
 /// The minimum number of values checked per type.
 const SAMPLES_MIN: usize = 128;
 
@@ -245,11 +239,7 @@ fn untested_types(folder: &Path) -> Vec<String> {
             untested.extend(untested_types(&path));
         } else if path.extension().is_some_and(|it| it == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
-            let tests = match folder.ends_with(LEGACY_FOLDER) {
-                true => std::fs::read_to_string(folder.with_file_name(LEGACY_TESTS)).unwrap(),
-                false => text.clone(),
-            };
-            let call = tests.split_once("round_trip_tests!(");
+            let call = text.split_once("round_trip_tests!(");
             let listed = call.and_then(|it| it.1.split_once(");"));
             let listed = listed.map_or("", |it| it.0).split(',').map(str::trim);
             let tested: Vec<&str> = listed.chain(TESTED_AS_PARTS).collect();
@@ -268,7 +258,7 @@ fn every_encoded_type_has_a_round_trip_test() {
     let untested = untested_types(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
     assert!(
         untested.is_empty(),
-        "add these types to `round_trip_tests!` in their files, or in {LEGACY_TESTS} if they are legacy types: {untested:?}"
+        "add these types to `round_trip_tests!` in their files: {untested:?}"
     );
 }
 

@@ -86,7 +86,7 @@ pub struct UncheckedRow {
 }
 
 /// Reads the oldest rows in a keyspace's queue. The caller registers them, and then sends
-/// [`Event::RowsChecked`](crate::unstable::Event::RowsChecked).
+/// [`Event::RowsChecked`](crate::event::Event::RowsChecked).
 ///
 /// # Errors
 /// [`Damaged`] if a record is damaged.

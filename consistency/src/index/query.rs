@@ -7,9 +7,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{FieldKind, Index, IndexField, IndexId, MATCH_BYTES_MAX, ORDER_BYTES_MAX, POSITION};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::found::{Found, ScannedRow};
 use crate::key::{Bounds, KeyRange, KeyspaceId, Order, Row, ShardId, escape};
 use crate::limits::SCAN_BYTES_MAX;
-use crate::request::{Found, ScannedRow};
 
 /// A client's conditions. Each value is written as in a row, without JSON's quotes and escapes.
 #[derive(Clone, Copy, Debug)]

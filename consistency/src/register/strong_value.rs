@@ -44,9 +44,6 @@ use crate::topology::ValueType;
 use crate::value::State;
 use crate::version::{Ballot, Origin};
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::register::{Action, Operation, Outcome};
 pub use operation::Expect;
 
 /// The number of a *single-use* request ID, whose session is never used again. A row evicts such IDs after ten minutes.

@@ -25,9 +25,6 @@ pub struct Watermark {
     pub issued: Hlc,
 }
 
-#[doc(hidden)]
-pub use Watermark as Floor;
-
 impl Default for Watermark {
     fn default() -> Watermark {
         Watermark {

@@ -13,9 +13,8 @@ use crate::limits::{
 };
 use crate::register::Alteration;
 use crate::replica::replies::strong_level_name;
-use crate::request::{Level, usage, usage_of_field};
+use crate::request::{Command, Level, Reason, Refusal, Request, usage, usage_of_field};
 use crate::topology::{Keyspace, Mixing, Topology, ValueType};
-use crate::unstable::{Command, Reason, Refusal, Request};
 
 pub(crate) const KEEPS_TTL_WITHOUT_VALUE: &str =
     "`keep_ttl` applies only to requests that write a value; omit it";

@@ -17,12 +17,12 @@ use super::indexes::is_unchecked;
 use super::shard::Shard;
 use crate::index::{BarrierReport, CatalogReader, ListedUnique};
 use crate::key::{KeyspaceId, NodeId, Row, ShardId};
+use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::record::Entry;
 use crate::register::intent::IntentStep;
-use crate::request::Level;
+use crate::request::{Command, Level, Refusal, Request};
 use crate::topology::Mixing;
-use crate::unstable::{Command, Envelope, Message, Refusal, Request};
 
 /// The barriers of all keyspaces.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 use crate::effect::Note;
 use crate::key::is_index_entry;
 use crate::port::{Damaged, Family};
-use crate::unstable::{Reason, Refusal};
+use crate::request::{Reason, Refusal};
 
 use super::Replica;
 use super::step::Step;

@@ -34,10 +34,12 @@ mod prefetch_reader;
 mod requests;
 
 use crate::clock::{Hlc, Now};
-use crate::effect::Note;
+use crate::effect::{Effect, Note};
+use crate::event::Event;
 use crate::key::{NodeId, is_index_entry};
+use crate::message::{Envelope, History, Message};
 use crate::port::{Damaged, Reader};
-use crate::unstable::{BackgroundTask, Effect, Envelope, Event, History, Message, TaskKind};
+use crate::task::{BackgroundTask, TaskKind};
 
 use super::internal_events::InternalEvent;
 use super::step::Step;

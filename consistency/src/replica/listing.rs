@@ -19,9 +19,8 @@ use crate::index::{IndexQuery, IndexedRow};
 use crate::key::{Row, ShardId, skip_internal_rows};
 use crate::port::{Damaged, Family};
 use crate::record::Record;
-use crate::request::{Found, ScannedRow};
+use crate::request::{Found, Scan, ScannedRow};
 use crate::session::Context;
-use crate::unstable::Scan;
 use crate::value::State;
 
 /// All stored rows before the position `next`, in order. It includes deleted and expired rows.

@@ -49,9 +49,9 @@ use crate::clock::Hlc;
 use crate::configuration::Configuration;
 use crate::key::NodeId;
 use crate::limits::CLOCK_RESERVE_MS;
+use crate::message::Envelope;
 use crate::mutants::Rules;
 use crate::port::{Damaged, Reader};
-use crate::unstable::Envelope;
 
 use self::reconfigure::{absence, chain, moving};
 use self::rejoin::{lost, partial, start, stores};

@@ -9,17 +9,16 @@ use std::time::Duration;
 use crate::clock::Hlc;
 use crate::key::{NodeId, OpId, ShardId};
 use crate::register::intent::Priority;
-use crate::request::Applied;
+use crate::request::{Applied, Command, Reason, Refusal, Reply, Request};
 use crate::session::Context;
-use crate::unstable::{Command, Reason, Refusal, Reply, Request};
 
 use super::internal_events::InternalEvent;
 use super::replies::context_of;
 use super::step::Step;
 use super::{Replica, Timer};
-use crate::effect::Note;
+use crate::effect::{Effect, Note};
+use crate::message::Message;
 use crate::mutants::Mutant;
-use crate::unstable::{Effect, Message};
 use crate::version::Dot;
 
 /// The ID of a request in progress on this replica.

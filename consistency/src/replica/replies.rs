@@ -5,10 +5,9 @@ use bytes::Bytes;
 use crate::clock::{ClockAhead, Hlc};
 use crate::key::KeyspaceId;
 use crate::limits::BUNDLE_BYTES_MAX;
-use crate::request::Found;
+use crate::request::{Answer, Found, Reason, Refusal, Reply};
 use crate::session::Context;
 use crate::topology::Topology;
-use crate::unstable::{Answer, Reason, Refusal, Reply};
 use crate::value::{Overflow, State, Unwritable};
 
 /// The error message for a retry whose level differs from that of the first attempt.

@@ -103,7 +103,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
-use crate::unstable::Refusal;
+use crate::request::Refusal;
 
 use super::peer::Peer;
 use super::pending::JobId;

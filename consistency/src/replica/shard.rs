@@ -25,8 +25,8 @@ use crate::message::{End, Prefix};
 use crate::quorum::ReplicaSet;
 use crate::quorum::Voters;
 use crate::register::Watermark;
+use crate::request::{Refusal, Reply};
 use crate::roster::{Member, Roster, Version};
-use crate::unstable::{Refusal, Reply};
 use crate::version::{Dot, Origin, Seq, ShardEpoch};
 
 use super::own_entries::OwnEntries;

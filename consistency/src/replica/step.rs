@@ -15,11 +15,10 @@ use bytes::Bytes;
 
 use crate::clock::Now;
 use crate::codec::{DecodeError, Encode};
-use crate::effect::Note;
+use crate::effect::{Effect, Note};
 use crate::key::{Order, Row, ShardId};
 use crate::port::{Damaged, Family, Reader, Write};
 use crate::record::Record;
-use crate::unstable::Effect;
 use crate::version::Origin;
 
 use super::internal_events::InternalEvent;

@@ -14,6 +14,7 @@ use super::fault::Fault;
 use super::host::HubHost;
 use super::messages::{Content, KeyspaceOrigin, Page, SiteStatus, UploadRequest, atomic_groups};
 use super::record::{Counters, PageUpload, Pins, UploadRecord, change_record, pin_key};
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{KeyError, Row};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, CLOCK_AHEAD_MAX_MS, VALUE_BYTES_MAX};
@@ -21,7 +22,6 @@ use crate::mutants::Mutant;
 use crate::request::{Found, Level};
 use crate::site_rows::SiteWriter;
 use crate::topology::ValueType;
-use crate::unstable::Capability;
 use crate::value::State;
 use crate::version::Stamp;
 

@@ -14,13 +14,13 @@ use super::messages::{
 };
 use super::outbox::Outbox;
 use super::record::UploadRecord;
+use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{KeyspaceId, Row};
 use crate::mutants::Rules;
 use crate::request::Level;
 use crate::site_rows::Unsent;
 use crate::topology::ValueType;
-use crate::unstable::Capability;
 use crate::value::State;
 
 /// A hub node's access to the record of one site, until one deadline.

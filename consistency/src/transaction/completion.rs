@@ -19,8 +19,8 @@ use crate::key::{KeyspaceId, Row};
 use crate::limits::DEADLINE_DEFAULT_MS;
 use crate::limits::transactions::HOT_INTENT_UNITS;
 use crate::mutants::Mutant;
+use crate::request::Refusal;
 use crate::session::Context;
-use crate::unstable::Refusal;
 
 /// A longer timeout means that the attempt is large, its node is overloaded, or an earlier recovery has not ended in time.
 const SLOW_TIMEOUT: Duration = TimeUnit::MIN.times(HOT_INTENT_UNITS);

@@ -39,8 +39,7 @@ use super::{
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::mutants::Mutant;
-use crate::request::Applied;
-use crate::unstable::Refusal;
+use crate::request::{Applied, Refusal};
 
 /// Rounds of strong reads after which a group without writes claims its rows. The first round often fails only because the local
 /// replica lags.

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Observed, Target, Verdict, Write};
 use crate::key::Row;
-use crate::unstable::Reason;
+use crate::request::Reason;
 
 /// A condition on a row before the transaction.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::key::KeyspaceId;
 use crate::mutants::Rules;
-use crate::unstable::{Reason, Refusal, Reply, Request};
+use crate::request::{Reason, Refusal, Reply, Request};
 
 type Results = Vec<Result<Reply, Refusal>>;
 type Logic = Box<dyn FnMut(&[Observed]) -> Verdict + Send>;

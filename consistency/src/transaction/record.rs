@@ -9,7 +9,7 @@ use super::{Call, TransactionId, Verdict};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{Row, ShardId};
 use crate::limits::transactions::TRANSACTION_TARGETS_MAX;
-use crate::unstable::{Reason, Refusal};
+use crate::request::{Reason, Refusal};
 
 /// The start of every record's name.
 const NAME_PREFIX: &[u8] = b"\0transaction";

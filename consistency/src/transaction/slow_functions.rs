@@ -9,8 +9,7 @@ use super::steps::Steps;
 use super::{Call, Condition, FunctionRun, Host, Item, Observed};
 use crate::key::Row;
 use crate::register::Expect;
-use crate::request::Level;
-use crate::unstable::{Command, Reason, Request};
+use crate::request::{Command, Level, Reason, Request};
 use crate::version::Stamp;
 
 /// A run that takes this long would outlast the claims that are kept for any rerun, so its function reserves its rows at its first failure.

@@ -10,8 +10,7 @@ use crate::key::Row;
 use crate::limits::transactions::CLAIM_UNITS;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
-use crate::request::Level;
-use crate::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use crate::request::{Answer, Command, Level, Reason, Refusal, Reply, Request};
 
 /// How often a step that is safe to repeat is sent. The acceptors' recovery takes over after that.
 const TRIES_MAX: u32 = 3;

@@ -8,8 +8,7 @@ use super::steps::Steps;
 use super::{Host, IntentAnswer};
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::request::Level;
-use crate::unstable::{Answer, Command, Request};
+use crate::request::{Answer, Command, Level, Request};
 use crate::version::Stamp;
 
 /// The round trips without a new version after which a coordinator stops waiting, because the request ahead has probably aborted. That

@@ -10,22 +10,22 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use hansa_consistency::clock::{Hlc, Now};
-use hansa_consistency::effect::Note;
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
 use hansa_consistency::limits::{
     COLLECT_BYTES_SEEN, COLLECT_LOOK_MS, COLLECT_ROW_BYTES, RECOVERY_ROWS_PER_TICK,
     RECOVERY_SLOTS_LOOKED, RECOVERY_SLOTS_MS, ROW_QUEUE_MAX, SCAN_VISITED_MAX, TRANSFER_ROW_BYTES,
 };
-use hansa_consistency::message::{Snapshot, Vote};
+use hansa_consistency::message::{Envelope, Message, Snapshot, Vote};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::Family;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention, inspection};
-use hansa_consistency::request::{Applied, Found, Level};
-use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{
-    Answer, Command, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request, Scan,
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
 };
+use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 

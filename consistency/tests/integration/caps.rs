@@ -14,8 +14,7 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Answer, Command, Request, Scan};
+use hansa_consistency::request::{Answer, Command, Level, Request, Scan};
 use hansa_consistency::value::State;
 
 use crate::support::Play;

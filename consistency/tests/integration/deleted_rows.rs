@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{
+    Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
+};
 use hansa_consistency::key::{KeyRange, KeyspaceId, NodeId, Order, RegionId, Row};
 #[cfg(feature = "mutants")]
 use hansa_consistency::mutants::Mutant;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::{BatchSizes, Retention};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::{
-    Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
-};
-use hansa_consistency::unstable::{Answer, Command, Event, Reply, Request, Scan};
+use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
 
 use crate::support::cluster::{Cluster, FORMAT, topology};
 

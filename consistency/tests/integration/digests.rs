@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use hansa_consistency::index::{FieldKind, Index, IndexField, IndexId, Source, UniqueIndex};
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::unstable::index::{
-    FieldKind, Index, IndexField, IndexId, Source, UniqueIndex,
-};
-use hansa_consistency::unstable::site::SiteWriter;
-use hansa_consistency::unstable::transaction::{Condition, Item, ItemChange};
+use hansa_consistency::site_rows::SiteWriter;
+use hansa_consistency::transaction::{Condition, Item, ItemChange};
 
 const TEXTS: [&str; 11] = [
     "",

@@ -14,11 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::Note;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+use hansa_consistency::message::Message;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::Retention;
-use hansa_consistency::request::{Level, Path};
-use hansa_consistency::unstable::{Command, Event, Message, Request};
+use hansa_consistency::request::{Command, Level, Path, Request};
 use hansa_consistency::version::ShardEpoch;
 
 use crate::support::cluster::{Cluster, FORMAT, topology};

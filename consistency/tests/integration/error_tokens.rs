@@ -6,9 +6,8 @@ use std::time::Duration;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::words;

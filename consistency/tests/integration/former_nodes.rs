@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId};
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
 use crate::support::Play;
 

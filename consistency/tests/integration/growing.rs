@@ -6,8 +6,7 @@ mod scaling {
 
     use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
     use hansa_consistency::mutants::Rules;
-    use hansa_consistency::request::Level;
-    use hansa_consistency::unstable::{Answer, Command, Request};
+    use hansa_consistency::request::{Answer, Command, Level, Request};
 
     use crate::support::Play;
 
@@ -156,8 +155,7 @@ mod copying {
     use std::time::Duration;
 
     use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-    use hansa_consistency::request::Level;
-    use hansa_consistency::unstable::{Command, Request};
+    use hansa_consistency::request::{Command, Level, Request};
 
     use crate::support::Play;
     use crate::support::post::Inlet;

@@ -9,9 +9,8 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::limits::SIBLINGS_BYTES_MAX;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::ChangeLevel;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command, Request, Scan};
+use hansa_consistency::request::ChangeLevel;
+use hansa_consistency::request::{Answer, Command, Found, Level, Request, Scan};
 
 use crate::support::Play;
 

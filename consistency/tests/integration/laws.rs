@@ -21,10 +21,9 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::{Change, Entry, Record, RequestId};
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{StrongValue, Watermark};
+use hansa_consistency::register::{Action, Batch, Operation, StrongValue, Watermark};
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Action, Batch, Operation};
 use hansa_consistency::value::{Actor, Counter, Distinct, Element, Quota, Seen, Siblings, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 

@@ -30,7 +30,6 @@ mod history_moves;
 mod history_reach;
 mod internal_rows;
 mod laws;
-mod legacy;
 mod long_cut;
 mod many_shards;
 mod matrix;

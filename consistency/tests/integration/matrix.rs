@@ -6,8 +6,7 @@
 //! In the comment of each test, "Promised" introduces the guarantee, and "Permitted" introduces the anomaly that the test demonstrates.
 
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::{Level, Reason};
 
 use crate::support::Play;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 use hansa_consistency::changes::Cursor;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::{ChangeLevel, Resolved, Retention};
-use hansa_consistency::request::Level;
+use hansa_consistency::replica::{Resolved, Retention};
+use hansa_consistency::request::ChangeLevel;
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Request};
 
 use crate::support::cluster::{Cluster, FORMAT, topology};
 use crate::support::words;

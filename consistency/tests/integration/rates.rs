@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::limits::REPAIR_PAUSE_MS;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::{Retention, Status};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Event, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use crate::support::cluster::{Cluster, topology};
 

@@ -14,19 +14,16 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::limits::DEDUP_SESSIONS_MAX;
-use hansa_consistency::message::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
+use hansa_consistency::message::{DetachedRequestIds, Message, RequestIdDecoder, RequestIdEncoder};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _, Write};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Expect, StrongValue, Watermark};
-use hansa_consistency::request::Level;
+use hansa_consistency::register::{Action, Batch, Expect, Operation, StrongValue, Watermark};
+use hansa_consistency::request::{Answer, Command, Level, Reason, Refusal, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{
-    Action, Answer, Batch, Command, Message, Operation, Reason, Refusal, Request,
-};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 
 use crate::support::Play;
 
@@ -38,7 +38,7 @@ fn variable(name: &str) -> Option<String> {
 /// The protocol rules, with the mutant of this name enabled.
 #[cfg(feature = "mutants")]
 fn rules_without(name: &str) -> Rules {
-    let mut mutants = hansa_consistency::rules::Mutant::ALL.into_iter();
+    let mut mutants = hansa_consistency::mutants::Mutant::ALL.into_iter();
     let mutant = mutants.find(|it| format!("{it:?}") == name);
     Rules::without(mutant.unwrap_or_else(|| panic!("HANSA_MUTANT={name} is not a mutant")))
 }
@@ -212,7 +212,7 @@ fn every_script_starts_with_a_description_and_has_expected_output() {
 #[cfg(feature = "mutants")]
 #[test]
 fn scripts_detect_the_mutants_that_name_them() {
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     let named = |mutant: Mutant| mutant.scripts().map(move |name| (mutant, name));
     let scripts = scripts_by_name(&folder());
     let mut unnoticed = Vec::new();

@@ -12,9 +12,10 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::{ChangeLevel, Resolved};
+use hansa_consistency::replica::Resolved;
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::request::Found;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::transaction::{
     AttemptIds, Call, Next, Observed, Process, Target, TransactionId, TransactionNumber, Verdict,
     Write,
 };

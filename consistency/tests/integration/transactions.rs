@@ -15,12 +15,13 @@ use hansa_consistency::record::RequestId;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::request::{Applied, Found, Level};
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request,
+};
+use hansa_consistency::transaction::{
     AttemptIds, Call, Condition, IntentAnswer, IntentStep, Item, ItemChange, Next, Observed,
     Process, evaluate,
 };
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::{Play, is_fair, words};

@@ -24,7 +24,7 @@ use hansa_jepsen_check::nemesis::Layout;
 pub mod cluster;
 pub mod commands;
 pub mod disk;
-mod dynamodb;
+pub mod dynamodb;
 mod features;
 pub mod network;
 pub mod report;
@@ -32,17 +32,8 @@ pub mod run;
 mod self_check;
 pub mod target;
 
-/// Items that only the benchmarks use. They can change in any release.
-#[doc(hidden)]
-pub mod unstable {
-    pub use crate::features::memory::MEMORY_ABOVE_CACHE_MIB;
-    pub use crate::features::sites::fleet::{Fleet, Flow, Traffic};
-
-    /// A client of the DynamoDB endpoint.
-    pub mod dynamodb {
-        pub use crate::dynamodb::{Connection, Failure, keyspace, start};
-    }
-}
+pub use features::memory::MEMORY_ABOVE_CACHE_MIB;
+pub use features::sites::fleet::{Fleet, Flow, Traffic};
 
 const fn one_node_per_region(regions: usize) -> Layout {
     Layout {

@@ -16,7 +16,6 @@
 
 pub mod args;
 pub mod commands;
-mod legacy;
 pub mod matrix;
 pub mod model;
 #[doc(hidden)]

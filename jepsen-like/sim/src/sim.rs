@@ -132,9 +132,6 @@ use sizes::Sizes;
 use world::{Upgrade, World};
 
 #[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::client;
-#[doc(hidden)]
 pub use outages::CLOCK_OUTAGE_SEEDS;
 
 /// How long after healing all replicas must be equal, virtual microseconds.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
 use hansa_jepsen::nemesis::Nemesis;
 use hansa_jepsen::sim::scenario::{Choice, Scenario};
@@ -179,7 +179,7 @@ fn a_cut_through_every_link_leaves_no_majority() {
 #[cfg(feature = "mutants")]
 mod broken {
     use super::*;
-    use hansa_consistency::rules::Mutant;
+    use hansa_consistency::mutants::Mutant;
     use hansa_jepsen::shrink::shrink;
 
     /// Smaller than the command's budget, but enough to drop every unnecessary fault.

@@ -1,7 +1,7 @@
 //! Tests of the simulator: runs are deterministic, and injected bugs are detected.
 
 use hansa_consistency::effect::Note;
-use hansa_consistency::rules::Rules;
+use hansa_consistency::mutants::Rules;
 use hansa_jepsen::history::Datum;
 use hansa_jepsen::sim::focus::Focus;
 use hansa_jepsen::sim::profile::{Profile, Shape};

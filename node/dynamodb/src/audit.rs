@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::{AuditSubject, Client, LocalNode};
+use hansa_node::access::Verb;
+use hansa_node::endpoint::{AuditSubject, Client, LocalNode};
 
 use crate::lock::lock;
 use crate::table::Table;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::{Admitted, Client, Failure, LocalNode};
+use hansa_node::access::Verb;
+use hansa_node::endpoint::{Admitted, Client, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader, RequestOptions};
 use http::StatusCode;
 

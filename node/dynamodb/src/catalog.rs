@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::Observed;
+use hansa_node::endpoint::LocalNode;
 use hansa_proto::v1::Level;
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_node::unstable::endpoint::{Claim, Client, Tables};
+use hansa_node::endpoint::{Claim, Client, Tables};
 use http::Response;
 
 use crate::call::{Call, Service, http_response};

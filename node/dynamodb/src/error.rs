@@ -3,9 +3,8 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::Reason;
-use hansa_node::unstable::endpoint::{Failure, FailureKind};
+use hansa_consistency::request::{Applied, Reason};
+use hansa_node::endpoint::{Failure, FailureKind};
 use serde_json::{Value as Json, json};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;

@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_consistency::unstable::{Capability, Reason};
-use hansa_node::unstable::endpoint::{Address, LocalNode, Page, Query};
+use hansa_consistency::capability::Capability;
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::Observed;
+use hansa_node::endpoint::{Address, LocalNode, Page, Query};
 use hansa_proto::v1::{self, Level};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;

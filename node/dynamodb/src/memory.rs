@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use hansa_node::unstable::endpoint::{BudgetPart, Charge, Client, LocalNode};
+use hansa_node::endpoint::{BudgetPart, Charge, Client, LocalNode};
 
 use crate::error::{Error, Result, ensure};
 use crate::limits::WAITING_REQUEST_BYTES_MAX;

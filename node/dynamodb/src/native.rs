@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::register::Expect;
-use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
-use hansa_consistency::unstable::{Reason, SINGLE_USE_SEQ};
-use hansa_node::unstable::endpoint::{Access, Address, Client, Failure, LocalNode, Page, Query};
+use hansa_consistency::register::{Expect, SINGLE_USE_SEQ};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Observed, Verdict, Write};
+use hansa_node::endpoint::{Access, Address, Client, Failure, LocalNode, Page, Query};
 use hansa_proto::v1::{self, Level};
 
 use crate::error::{Error, Result, ensure};

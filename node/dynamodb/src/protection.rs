@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::endpoint::LocalNode;
 use hansa_proto::v1::Level;
 use tokio::time::sleep;
 

@@ -8,7 +8,7 @@
 
 use std::sync::Mutex;
 
-use hansa_node::unstable::endpoint::Address;
+use hansa_node::endpoint::Address;
 
 use crate::digest::digest;
 use crate::error::{Error, Result};

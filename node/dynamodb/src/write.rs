@@ -23,9 +23,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::Write;
-use hansa_node::unstable::endpoint::{Address, LocalNode};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::Write;
+use hansa_node::endpoint::{Address, LocalNode};
 
 pub(crate) use self::markers::Claimant;
 pub(crate) use self::tokens::Token;

@@ -12,8 +12,8 @@ mod validation;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::RegionId;
-use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 
 pub(crate) use self::findings::{BlockedUploads, ForeignUser};

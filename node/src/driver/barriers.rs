@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{
+    BarrierReport, IndexId, ListedUnique, UncheckedRow, unchecked_rows,
+};
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
+use hansa_consistency::request::Refusal;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::Mixing;
-use hansa_consistency::unstable::index::{
-    BarrierReport, IndexId, ListedUnique, UncheckedRow, unchecked_rows,
-};
-use hansa_consistency::unstable::{Event, Refusal};
 use serde::Deserialize;
 use tokio::sync::oneshot;
 

@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Reason, Refusal, Reply};
+use hansa_consistency::request::{Applied, Reason, Refusal, Reply};
 
 use super::mailbox::ReplySender;
 use crate::mutant::{DiskMutant, DiskRules};

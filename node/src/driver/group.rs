@@ -7,11 +7,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::durability::BatchSequence;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::layout;
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::Write;
-use hansa_consistency::unstable::{BatchSequence, Envelope, Message, Refusal, Reply};
+use hansa_consistency::request::{Refusal, Reply};
 use hansa_consistency::version::{Origin, Seq};
 use tokio::sync::oneshot;
 

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::index::{
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{
     IndexId, IndexList, IndexProgress, StoredIndex, Verification, verify,
 };
-use hansa_consistency::unstable::{Event, Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 
 use super::DriverHandle;
 use super::mailbox::Mail;

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::transaction::{Abandoned, TransactionId};
+use hansa_consistency::transaction::{Abandoned, TransactionId};
 use tokio::sync::Notify;
 
 use crate::limits::RECOVERIES_QUEUED_MAX;

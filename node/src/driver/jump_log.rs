@@ -1,7 +1,7 @@
 //! Logs the beginning and the end of a jump of the clocks.
 
+use hansa_consistency::clock::TimeStatus;
 use hansa_consistency::limits::CLOCK_JUMP_MS;
-use hansa_consistency::unstable::TimeStatus;
 
 use crate::health::{readable_difference, readable_duration};
 

@@ -18,11 +18,12 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::OpId;
+use hansa_consistency::message::Envelope;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::transaction::IntentStep;
-use hansa_consistency::unstable::{Command, Envelope, Event, Request};
+use hansa_consistency::request::{Applied, Command, Request};
+use hansa_consistency::transaction::IntentStep;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::barriers::BarrierQuery;
@@ -511,9 +512,9 @@ mod tests {
 
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
+    use hansa_consistency::message::Message;
     use hansa_consistency::request::Level;
-    use hansa_consistency::unstable::Message;
-    use hansa_consistency::unstable::transaction::TransactionId;
+    use hansa_consistency::transaction::TransactionId;
 
     use super::*;
 

@@ -37,10 +37,11 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
+use hansa_consistency::clock::TimeStatus;
 use hansa_consistency::gap::Gap;
+use hansa_consistency::index::IndexProgress;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
-use hansa_consistency::unstable::index::IndexProgress;
-use hansa_consistency::unstable::{Refusal, TimeStatus};
+use hansa_consistency::request::Refusal;
 
 use self::apply::{Applier, BatchSyncs, is_small};
 use self::release::Releaser;

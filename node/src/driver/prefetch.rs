@@ -38,9 +38,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::OpId;
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::replica::{BackgroundTask, Replica};
-use hansa_consistency::unstable::{Envelope, Message, Request};
+use hansa_consistency::replica::Replica;
+use hansa_consistency::request::Request;
+use hansa_consistency::task::BackgroundTask;
 
 use self::cache::{Cache, CachedView};
 use self::order::{Lane, Source};

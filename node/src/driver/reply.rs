@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use hansa_consistency::key::Row;
-use hansa_consistency::request::ScannedRow;
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply};
+use hansa_consistency::request::{Answer, Command, Reason, Refusal, Reply, ScannedRow};
 use tokio::sync::oneshot;
 
 use super::budget::{GroupMemory, RequestMemory};

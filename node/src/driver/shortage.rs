@@ -11,10 +11,10 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::message::{Repair, Run, Transfer};
+use hansa_consistency::message::{History, Message, Repair, Run, Transfer};
 use hansa_consistency::record::Entry;
-use hansa_consistency::register::StrongValue;
-use hansa_consistency::unstable::{Action, Batch, History, Message, Reason, Refusal};
+use hansa_consistency::register::{Action, Batch, StrongValue};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::value::State;
 
 /// The free and the needed disk space in bytes, as [`Store::shortage`](crate::store::Store::shortage) returns them.
@@ -105,8 +105,8 @@ mod tests {
     use hansa_consistency::key::{KeyspaceId, NodeId, Row};
     use hansa_consistency::message::{Append, Fetch, Need, Snapshot, Vote, Votes};
     use hansa_consistency::record::Change;
+    use hansa_consistency::register::Operation;
     use hansa_consistency::session::Context;
-    use hansa_consistency::unstable::Operation;
     use hansa_consistency::version::{Ballot, Origin, ShardEpoch, Stamp, Tag};
 
     use super::*;

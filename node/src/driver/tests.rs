@@ -18,9 +18,8 @@ use hansa_consistency::key::{ClusterId, KeyspaceId, Order, RegionId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Write};
 use hansa_consistency::replica::Retention;
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{Answer, Command};
 use tempfile::TempDir;
 
 use self::prefetch::{Access, Gate};

@@ -21,9 +21,9 @@ use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::replica::{Replica, Resolved};
+use hansa_consistency::request::{ChangeLevel, Refusal};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::site::Unsent;
-use hansa_consistency::unstable::{ChangeLevel, Refusal};
+use hansa_consistency::site_rows::Unsent;
 use tokio::sync::watch;
 
 pub(crate) use self::demand::Demand;

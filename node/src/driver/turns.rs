@@ -16,16 +16,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::effect::Note;
+use hansa_consistency::durability::{DiskProgress, EarlyRelease};
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::event::Event;
+use hansa_consistency::index::IndexList;
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::layout;
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::replica::{BackgroundTask, Config, Opened, Replica, Status};
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::index::IndexList;
-use hansa_consistency::unstable::{
-    DiskProgress, EarlyRelease, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request,
-};
+use hansa_consistency::replica::{Config, Opened, Replica, Status};
+use hansa_consistency::request::{Applied, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::task::BackgroundTask;
 use tokio::sync::{oneshot, watch};
 
 use super::barriers::{BarrierQuery, listed_unique_indexes};

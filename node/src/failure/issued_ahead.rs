@@ -6,8 +6,7 @@
 
 use hansa_consistency::clock::{ClockAhead, Hlc};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Applied, Reason, Refusal};
 
 use super::Failure;
 

@@ -1,6 +1,6 @@
 //! The reasons of failures as a type, so that the compiler checks the code that acts on them.
 
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 
 macro_rules! kinds {
     ($($variant:ident = $name:literal,)*) => {

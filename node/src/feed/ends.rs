@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use hansa_consistency::changes::{ChangesError, Cursor, Ends, Filter, Page};
 use hansa_consistency::key::ShardId;
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 use tokio::task::JoinSet;
 
 use super::{blocking, task_failed};

@@ -20,7 +20,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable, ready};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1::pipe_reply::Body;
 use hansa_proto::v1::pipe_request::Body as RequestBody;
 use hansa_proto::{UNANSWERED_TRAILER, v1};

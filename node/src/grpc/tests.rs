@@ -37,7 +37,7 @@ use std::sync::atomic::AtomicBool;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Envelope;
+use hansa_consistency::message::Envelope;
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect;
 use hansa_proto::v1::get_reply::Content;

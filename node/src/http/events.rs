@@ -16,7 +16,7 @@ use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{Extensions, HeaderMap, Uri};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream::{self, StreamExt as _};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 

@@ -12,7 +12,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use serde_json::{Value, json};
 

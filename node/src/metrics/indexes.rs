@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use hansa_consistency::unstable::index::IndexProgress;
+use hansa_consistency::index::IndexProgress;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::index::{IndexId, IndexProgress};
 use hansa_consistency::key::{KeyspaceId, RegionId};
 use hansa_consistency::replica::{PairProgress, PeerStatus, RepairProgress, Standing};
 use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::{IndexId, IndexProgress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

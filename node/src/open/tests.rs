@@ -9,13 +9,14 @@ use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::{Encode as _, FORMAT};
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{KeyspaceId, OpId, RegionId, Row};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Write};
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Effect, Event, Request};
 use tempfile::TempDir;
 
 mod large;

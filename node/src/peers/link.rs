@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::stream;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::RequestIdEncoder;
-use hansa_consistency::unstable::Capability;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::metadata::MetadataValue;

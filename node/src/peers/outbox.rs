@@ -251,7 +251,7 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, ShardId};
-    use hansa_consistency::unstable::{Envelope, Message};
+    use hansa_consistency::message::{Envelope, Message};
     use hansa_consistency::version::Origin;
 
     use super::*;

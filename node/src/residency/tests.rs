@@ -6,11 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, Row};
-use hansa_consistency::message::Repair;
+use hansa_consistency::message::{Envelope, Repair};
 use hansa_consistency::port::Write;
-use hansa_consistency::request::{Level, Receipt};
+use hansa_consistency::request::{Answer, Command, Level, Receipt, Reply};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Answer, Command, Envelope, Reply};
 
 use super::*;
 use crate::driver::plain;

@@ -36,8 +36,7 @@ use crate::limits::{
 use crate::metrics::{self, Metrics};
 use crate::service::Service;
 use crate::service::request::endpoint::LocalNode;
-use crate::settings::HttpSettings;
-use crate::unstable::Settings;
+use crate::settings::{HttpSettings, Settings};
 
 /// How long shutdown waits for the servers to send the error replies of requests that were still open.
 const LAST_WORDS_WITHIN: Duration = Duration::from_millis(250);

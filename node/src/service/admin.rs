@@ -42,8 +42,8 @@ use std::time::{Duration, Instant};
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::replica::{self, Obstacle, Standing};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 

@@ -34,9 +34,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::index::{Index, IndexList, UniqueIndex};
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::{Index, IndexList, UniqueIndex};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::indexes_request::Action;
 use tokio::time::{Instant, timeout_at};

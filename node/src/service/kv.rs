@@ -41,8 +41,7 @@ use futures_util::stream::FuturesOrdered;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::fence::fence_of;
-use hansa_consistency::request::{Applied, Found, Level};
-use hansa_consistency::unstable::{self, Answer, Command};
+use hansa_consistency::request::{Answer, Applied, Command, Found, Level, Reply, Request};
 use hansa_proto::v1;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -97,8 +96,8 @@ impl Lifetime {
         Ok(Lifetime { ttl, keeps_ttl })
     }
 
-    fn apply_to(self, request: unstable::Request) -> unstable::Request {
-        unstable::Request {
+    fn apply_to(self, request: Request) -> Request {
+        Request {
             ttl: self.ttl,
             keeps_ttl: self.keeps_ttl,
             ..request
@@ -117,7 +116,7 @@ impl Service {
     }
 
     /// Builds the header of a reply that achieved this consistency level.
-    pub(super) fn header_at(&self, level: v1::Level, reply: &unstable::Reply) -> v1::ReplyHeader {
+    pub(super) fn header_at(&self, level: v1::Level, reply: &Reply) -> v1::ReplyHeader {
         let (context, hlc) = (&reply.context, reply.hlc);
         wire::header(
             &self.names(),
@@ -155,7 +154,7 @@ impl Service {
         options: Option<v1::RequestOptions>,
         default_level: Level,
         within: TransportTimeout,
-    ) -> Result<unstable::Request, Failure> {
+    ) -> Result<Request, Failure> {
         debug_assert_eq!(
             command.row().map(|row| row.shard().keyspace),
             Some(target.id)
@@ -185,7 +184,7 @@ impl Service {
         }
     }
 
-    fn written(&self, reply: unstable::Reply) -> Result<Written, Failure> {
+    fn written(&self, reply: Reply) -> Result<Written, Failure> {
         let header = self.header_at(wire::reached(reply.level, None), &reply);
         match reply.answer {
             Answer::Written { etag, total } => Ok(Written {

@@ -15,9 +15,9 @@ pub(super) mod levels;
 use std::sync::Arc;
 
 use hansa_backup::predecessor::FIRST_CONFIGURATION;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::{Change, Configuration, Proposal};
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Capability, Reason};
+use hansa_consistency::request::{Applied, Reason};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 

@@ -22,8 +22,8 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 
 use super::Service;

@@ -15,8 +15,8 @@ mod link;
 pub(super) mod messages;
 
 use hansa_consistency::key::Row;
+use hansa_consistency::request::Command;
 use hansa_consistency::sites;
-use hansa_consistency::unstable::Command;
 use hansa_proto::v1;
 
 pub(super) use self::link::Link;

@@ -34,10 +34,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
-use hansa_consistency::unstable::{Capability, Reason};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;

@@ -32,12 +32,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Command, Reason};
+use hansa_consistency::transaction::{
     self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
     Verdict,
 };
-use hansa_consistency::unstable::{Capability, Command, Reason};
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
 

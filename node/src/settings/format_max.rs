@@ -1,6 +1,6 @@
 //! Checks `format_max` against the topology file of a new cluster. Later topology changes have their own checks (`topology/apply.rs`).
 
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 
 use super::node::Settings;
 use super::{Join, Problem, SettingsError};

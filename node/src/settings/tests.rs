@@ -9,7 +9,7 @@ use hansa_consistency::topology::{Mixing, ValueType};
 
 use super::node::build;
 use super::*;
-use crate::unstable::Settings;
+use crate::settings::Settings;
 
 mod places;
 mod reference;

@@ -67,9 +67,9 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family, ScanRange};
-use hansa_consistency::unstable::Capability;
 use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
 
 use self::batch::Update;

@@ -4,7 +4,7 @@
 //! This file has frozen copies of those sentences, so the messages that clients see can change without affecting a mixed cluster.
 
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::PeerCause;
 use hansa_proto::v1::peer_changes_reply::Outcome;
@@ -134,7 +134,7 @@ mod tests {
     use std::time::Duration;
 
     use hansa_consistency::key::ClusterId;
-    use hansa_consistency::unstable::{KEYSPACE_LOST, Refusal};
+    use hansa_consistency::request::{KEYSPACE_LOST, Refusal};
     use hansa_proto::v1::peer_forwarded::Result as WireResult;
 
     use super::*;

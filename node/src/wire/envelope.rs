@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::clock::Hlc;
+use hansa_consistency::clock::{ClockReport, Hlc, JumpSchedule};
 use hansa_consistency::codec::Encode;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
-use hansa_consistency::message::{Append, Place, Prefix, Receiver, Run, Statement, Vote};
-use hansa_consistency::register::proposer::Eventual;
-use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue};
-use hansa_consistency::unstable::{
-    Batches, ClockReport, Delegate, Delegated, Envelope, JumpSchedule, Message, Progress,
+use hansa_consistency::message::{
+    Append, Delegate, Delegated, Envelope, Message, Place, Prefix, Progress, Receiver, Run,
+    Statement, Vote,
 };
+use hansa_consistency::register::proposer::Eventual;
+use hansa_consistency::register::{Batches, Promise, Promises, ReadAnswer, StrongValue};
 use hansa_consistency::version::{Ballot, Origin, ShardEpoch};
 use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;

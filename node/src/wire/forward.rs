@@ -10,8 +10,10 @@ use hansa_consistency::codec::Encode;
 use hansa_consistency::key::{ClusterId, KeyRange, KeyspaceId, NodeId, Order, RegionId};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Applied, Found, Level, Path, Receipt, ScannedRow};
-use hansa_consistency::unstable::{Answer, Command, Refusal, Reply, Request, Scan};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Path, Receipt, Refusal, Reply, Request, Scan,
+    ScannedRow,
+};
 use hansa_proto::v1;
 use hansa_proto::v1::forwarded_compare_and_set::Expect as WireExpect;
 use hansa_proto::v1::forwarded_found::Found as WireFound;

@@ -24,8 +24,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, ShardId};
-use hansa_consistency::message::{Append, Place, Prefix, Receiver, Run};
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::message::{Append, Envelope, Message, Place, Prefix, Receiver, Run};
 use hansa_consistency::version::{Origin, Seq};
 use prost::encoding::{decode_varint, encode_varint};
 

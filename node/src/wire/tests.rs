@@ -10,31 +10,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use hansa_consistency::clock::ClockReport;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Chain;
 use hansa_consistency::eviction::{Eviction, Renewed};
+use hansa_consistency::index::{IndexId, IndexPage, IndexQuery, IndexedRow, Selection};
 use hansa_consistency::key::{ClusterId, KeyRange, Order, RegionId, ShardId};
+use hansa_consistency::message::range::{
+    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+};
 use hansa_consistency::message::{
-    Append, Echo, End, Fetch, Handover, HandoverRest, Heartbeat, Need, Place, Prefix, Readmit,
-    Receiver, Repair, Run, SealStep, Sealing, Snapshot, Statement, Transfer, Vote, Votes, secret,
+    Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
+    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot,
+    Statement, Transfer, Vote, Votes, secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
-    Alteration, Expect, Promise, Promises, ReadAnswer, StrongValue, Watermark,
+    Action, Alteration, Batch, Combined, Executed, Expect, Operation, Outcome, Promise, Promises,
+    ReadAnswer, StrongValue, Watermark,
 };
-use hansa_consistency::request::{Applied, Found, ScannedRow};
+use hansa_consistency::request::{
+    Answer, Applied, Found, Reason, Refusal, Reply, Scan, ScannedRow,
+};
 use hansa_consistency::roster::{Acceptor, Decree, Roster, Tail};
 use hansa_consistency::sketch::Symbols;
 use hansa_consistency::tombstone::{Collect, Collected, Finding, Step, Tombstone};
-use hansa_consistency::unstable::index::{IndexId, IndexPage, IndexQuery, IndexedRow, Selection};
-use hansa_consistency::unstable::range::{
-    RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
-};
-use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
-use hansa_consistency::unstable::{
-    Action, Answer, Batch, ClockReport, Combined, Delegate, Delegated, Envelope, Executed, Message,
-    Operation, Outcome, Reason, Refusal, Reply, Scan,
-};
+use hansa_consistency::transaction::{IntentAnswer, IntentStep};
 use hansa_consistency::value::{Counter, Seen, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, ShardEpoch, Stamp, Tag};
 use prost::Message as _;
@@ -815,7 +816,7 @@ fn messages() -> Vec<Message> {
         Message::Heartbeat(heartbeat),
         Message::Heartbeat(quiet),
         Message::StartAsk,
-        Message::Progress(hansa_consistency::unstable::Progress {
+        Message::Progress(hansa_consistency::message::Progress {
             stage: 3,
             applied: vec![(KeyspaceId(300), Hlc(7))],
         }),
@@ -870,7 +871,7 @@ fn envelope(message: Message) -> Envelope {
         clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
             wall_ms: 6,
             is_established: true,
-            jump: Some(hansa_consistency::unstable::JumpSchedule {
+            jump: Some(hansa_consistency::clock::JumpSchedule {
                 calendar_ms: 7,
                 due_ms: 8,
                 held_ms: 9,

@@ -200,16 +200,15 @@ pub(crate) const LAYERS: &[Layers] = &[
             // Stored data.
             &["conflict", "eviction", "record", "tombstone", "value"],
             &["configuration", "register"],
-            // The core's external interface.
-            &["message", "request"],
-            &["effect", "port"],
+            &["capability", "found", "port"],
             // Parts of requests and events.
             &["index", "site_rows"],
-            &["unstable"],
+            // The core's external interface.
+            &["message", "request", "task"],
+            &["availability", "durability", "effect", "event"],
             &["transaction"],
             &["replica", "sites"],
             &["changes"],
-            &["legacy"],
         ],
     ),
     (
@@ -251,8 +250,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             // Above `peers`, because it routes the peer port and re-exports the handshake.
             &["grpc"],
             &["configuration"],
-            &["salvage", "server"],
-            &["legacy"],
+            &["endpoint", "salvage", "server"],
         ],
     ),
 ];

@@ -10,10 +10,9 @@ use super::violation::Violation;
 const PRODUCT: [&str; 4] = ["consistency/src/", "node/", "client/cli/src/", "sink/src/"];
 
 /// The code that defines, negotiates or stores formats.
-const EXEMPT: [&str; 6] = [
+const EXEMPT: [&str; 5] = [
     "consistency/src/configuration.rs",
-    "consistency/src/legacy/",
-    "consistency/src/unstable/capability.rs",
+    "consistency/src/capability.rs",
     "node/src/format.rs",
     "node/src/greeting.rs",
     "node/src/store/",

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
-use syn::{Item, ItemMod, ItemUse, UseTree, Visibility};
+use syn::{Item, UseTree};
 
 use super::arrows::Layers;
 use super::source::{Source, Sources, attributes, is_test_only};
@@ -238,12 +238,10 @@ type RootNameUse = (String, usize);
 fn in_items(items: &[Item], depth: usize, uses: &mut Vec<RootNameUse>) {
     for item in items.iter().filter(|item| !is_test_only(attributes(item))) {
         match item {
-            Item::Mod(module) if is_module_alias(module) => {}
             Item::Mod(module) => {
                 let inside = module.content.as_ref().map(|(_, items)| items.as_slice());
                 in_items(inside.unwrap_or_default(), depth + 1, uses);
             }
-            Item::Use(it) if is_exported_path(it) => {}
             other => in_tokens(other.to_token_stream(), depth, uses),
         }
     }
@@ -311,23 +309,4 @@ pub(super) fn is_comma(token: &TokenTree) -> bool {
 
 fn is_colon(token: Option<&TokenTree>) -> bool {
     matches!(token, Some(TokenTree::Punct(punct)) if punct.as_char() == ':')
-}
-
-/// Whether an item re-exports from `legacy`. That only provides a path for other crates, and is not a dependency.
-fn is_exported_path(item: &ItemUse) -> bool {
-    let path = item.tree.to_token_stream().to_string();
-    matches!(item.vis, Visibility::Public(_)) && path.starts_with("crate :: legacy ::")
-}
-
-/// Whether a module only gives the top-level module of the same name a public path, as in `pub mod a { pub use crate::a::*; }`.
-fn is_module_alias(module: &ItemMod) -> bool {
-    let items = module.content.as_ref().map(|(_, items)| items.as_slice());
-    let Some([Item::Use(only)]) = items else {
-        return false;
-    };
-    let path = only.tree.to_token_stream().to_string();
-    matches!(
-        (&module.vis, &only.vis),
-        (Visibility::Public(_), Visibility::Public(_))
-    ) && path == format!("crate :: {} :: *", module.ident)
 }

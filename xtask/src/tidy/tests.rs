@@ -559,24 +559,6 @@ fn layers() {
 }
 
 #[test]
-fn unstable_may_export_transactions_but_not_use_them() {
-    let unstable = "consistency/src/unstable.rs";
-    let transaction = ("consistency/src/transaction.rs", "");
-    let export = "pub mod transaction { pub use crate::transaction::*; }";
-    assert_eq!(found(&[(unstable, export), transaction]), [""; 0]);
-    for dependency in [
-        "use crate::transaction::*;",
-        "pub use crate::transaction::*;",
-        "pub mod transaction { pub use crate::transaction::*; fn run() {} }",
-    ] {
-        assert_eq!(
-            found(&[(unstable, dependency), transaction]),
-            [format!("{unstable}:1: module-arrows")]
-        );
-    }
-}
-
-#[test]
 fn the_core_and_the_node_keep_to_their_layers() {
     let version = "consistency/src/version.rs";
     assert_eq!(
@@ -908,14 +890,5 @@ fn scripts_in_different_folders_must_have_different_names() {
     assert_eq!(
         found(&[first, same]),
         ["consistency/tests/scripts/seals/a_claim.txt:1: script-name"]
-    );
-}
-
-#[test]
-fn only_legacy_modules_and_their_released_paths_may_use_deprecated_items() {
-    let code = "//! Keys.\n#[allow(deprecated)]\npub use crate::legacy::Old;\n#[allow(deprecated)]\npub struct Key;\n";
-    assert_eq!(
-        found(&[("consistency/src/key.rs", code)]),
-        ["consistency/src/key.rs:4: legacy"]
     );
 }

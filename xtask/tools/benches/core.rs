@@ -16,17 +16,19 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row};
+use hansa_consistency::message::Envelope;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::record::{Change, Entry, Record};
 use hansa_consistency::register::Expect;
 use hansa_consistency::replica::{Config, Opened, Replica, Retention};
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::{Context, SessionToken};
 use hansa_consistency::sketch::{Secret, Symbols};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{Command, Effect, Envelope, Event, Request};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 

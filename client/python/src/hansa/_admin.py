@@ -31,16 +31,10 @@ class Method(Generic[M]):
     reply: type[M]
     unknown: Applied
     """Whether a call was applied if its outcome is unknown."""
-    unsupported: str = "this node's version does not support the request: upgrade the node"
 
 
 TOPOLOGY = Method("Topology", admin_pb2.TopologyReply, "no")
-CHANGE_KEYSPACES = Method(
-    "ChangeKeyspaces",
-    admin_pb2.ChangeKeyspacesReply,
-    "maybe",
-    "this node cannot change keyspaces: upgrade it to 0.5.0 or later",
-)
+CHANGE_KEYSPACES = Method("ChangeKeyspaces", admin_pb2.ChangeKeyspacesReply, "maybe")
 
 
 async def call(connection: Connection, metadata: Metadata, method: Method[M], request: Message, timeout: float) -> M:
@@ -65,7 +59,7 @@ async def call(connection: Connection, metadata: Metadata, method: Method[M], re
 def _error(status: Status, method: Method[M]) -> HansaError:
     reason, facts = _error_info(status)
     if reason in ("", "NOT_SERVED") and status.code is Code.UNIMPLEMENTED:
-        return InvalidError("NOT_SERVED", method.unsupported)
+        return InvalidError("NOT_SERVED", status.message or "this address does not serve the call")
     reason = reason or ("ACCESS_DENIED" if status.code is Code.PERMISSION_DENIED else status.code.name)
     applied = "no" if facts.get("applied") == "NO" or status.code in _REJECTIONS else method.unknown
     return from_status(status.code, reason, status.message, applied)._with_field(facts.get("field", ""))

@@ -46,8 +46,6 @@ _HEDGED = ("get", "batch_get", "scan", "members", "query_index")
 _WRITE_OUTCOMES = ("", "CONDITION_FAILED", "NOT_UNIQUE", "CONTENDED", "QUORUM_UNREACHABLE", "SESSION_UNAVAILABLE")
 _CHECK_THE_DATA = "the write may have been applied, so repeat it with its request ID or check the data"
 _UNSUPPORTED = "this node's version does not support the request: upgrade the node"
-_NO_BATCH_WRITES = "this node does not support batch writes: upgrade it to 0.3.0 or later, or send single writes"
-_NO_KEEP_TTL = "this node does not support `keep_ttl`: upgrade it, or connect to an upgraded node"
 # The advice after an unknown outcome, for requests that have no request ID.
 _CALL_AGAIN = {
     "clear": "some rows may have been deleted, so call `clear` again",
@@ -148,7 +146,7 @@ class Call:
                 self._is_regional = True
                 continue
             # An error about the request, such as RESIDENCY, would hide that the endpoints that can serve it are down.
-            if error.temporary or error.reason == "WRONG_ENDPOINT":
+            if error.temporary or error.reason in ("WRONG_ENDPOINT", "NOT_SERVED"):
                 self._failures[endpoint] = error
             if error.reason == "CURSOR_TOO_OLD":
                 too_old = error
@@ -318,9 +316,6 @@ class Call:
             # A region must also satisfy the previous RESIDENCY error of the call.
             is_hopeless = set(violation.regions).isdisjoint((self._residency or violation).regions)
             raise AttemptFailed(Failure.PERMANENT if is_hopeless else Failure.ENDPOINT, violation)
-        # An older node would ignore the option, and store the wrong expiry.
-        if not hello.supports_keep_ttl and _wire.has_keep_ttl(self.request):
-            raise AttemptFailed(Failure.ENDPOINT, InvalidError("NOT_SERVED", _NO_KEEP_TTL)._with_field("keep_ttl"))
         if first and self._target is Target.SAME_NODE and first.node != hello.node:
             raise AttemptFailed(Failure.PERMANENT, unreachable("a different node has taken over this address"))
         if self._no_quorum and hello.region in self._cut_off:
@@ -354,7 +349,7 @@ class Call:
             failure = Failure.PERMANENT
         elif error.field == "body":
             # A node finds no body in a request that is newer than itself.
-            error = InvalidError("NOT_SERVED", _NO_BATCH_WRITES if self._name == "batch_write" else _UNSUPPORTED)
+            error = InvalidError("NOT_SERVED", _UNSUPPORTED)
             failure = Failure.ENDPOINT
         elif self._name == "transact" and error.reason == "RESIDENCY" and not error.regions:
             # No region may combine these keyspaces.

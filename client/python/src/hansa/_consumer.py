@@ -13,7 +13,7 @@ from ._clock import monotonic
 from ._core import TIMEOUT_MAX, Core
 from ._deadlines import ACK_TIMEOUT_MAX, ACK_TIMEOUT_MIN, Deadlines
 from ._dispatcher import Dispatcher, Event
-from ._errors import HansaError, InvalidError, invalid, naming
+from ._errors import HansaError, invalid, naming
 from ._handlers import run_in_tasks
 from ._signatures import checked
 from ._tasks import join, log
@@ -101,8 +101,8 @@ class AsyncConsumer:
             raise
         except HansaError as error:
             self._node = None
-            if error.temporary or error.reason == "NOT_SERVED":
-                # The node may have sent changes in a reply that never arrived, or that ignored the fields.
+            if error.temporary:
+                # The node may have sent changes in a reply that never arrived.
                 runtime.cleanup.spawn(self._give_back(node, pb.AckRequest(cancel_pull=pull_id)))
             raise
         self._deadlines.add(deliveries)
@@ -186,7 +186,7 @@ class AsyncConsumer:
     async def extend(self, deliveries: Delivery | Iterable[Delivery], timeout: Duration) -> list[Delivery]:
         """Sets the deadline of up to 1000 deliveries to `timeout` from now, which is between 1 s and 10 minutes.
 
-        Returns the deliveries that were lost, like `ack`. A node before version 0.5.0 causes `NOT_SERVED`.
+        Returns the deliveries that were lost, like `ack`.
         """
         with naming("extend", self._keyspace):
             if not ACK_TIMEOUT_MIN <= to_seconds(timeout) <= ACK_TIMEOUT_MAX:
@@ -208,9 +208,6 @@ class AsyncConsumer:
         answer_ms, until = _wire.milliseconds(timeout, "timeout"), monotonic() + timeout
         extensions = [pb.Extension(handle=it.handle, answer_ms=answer_ms) for it in deliveries]
         reply = await self._send(node, pb.AckRequest(extensions=extensions))
-        if not reply.extended and not reply.lost:
-            message = "this node cannot extend a deadline: upgrade it to 0.5.0 or later, or raise `ack_timeout`"
-            raise InvalidError("NOT_SERVED", message)
         lost = set(reply.lost)
         for delivery in deliveries:
             if delivery.handle not in lost:

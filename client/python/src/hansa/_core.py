@@ -9,7 +9,7 @@ from typing import Unpack
 from . import _wire
 from ._call import Call
 from ._clock import monotonic
-from ._errors import HansaError, InvalidError, closed, invalid
+from ._errors import HansaError, closed, invalid
 from ._retry import Effect
 from ._router import Router
 from ._runtime import Runtime
@@ -99,12 +99,7 @@ class Core:
         options.max_staleness_ms = _wire.milliseconds(max_staleness, "max_staleness")
         runtime = self.runtime()
         call = Call(runtime.router, request, Effect.READ, self._timeout(timeout), level, node=node)
-        reply, receipt = await self._run(runtime, call, session, traceparent)
-        # An older node ignores the fields and returns whole values.
-        if options.fields and receipt.projection is None:
-            message = "this node does not support `fields`: upgrade it, or connect to an upgraded node"
-            raise InvalidError("NOT_SERVED", message)
-        return reply, receipt
+        return await self._run(runtime, call, session, traceparent)
 
     async def write(
         self,
@@ -170,13 +165,7 @@ class Core:
 
     async def change_index(self, request: pb.IndexesRequest, timeout: Duration | None) -> bool:
         """Returns whether the last attempt changed anything."""
-        reply = (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes
-        # An older node creates the index without the option that it does not know.
-        for option in ("require_json", "require_types"):
-            if getattr(request.create, option) and not all(getattr(it.spec, option) for it in reply.indexes):
-                problem = f"the index exists, but this node does not support `{option}`"
-                raise InvalidError("NOT_SERVED", f"{problem}: upgrade all nodes, and create the index again", "maybe")
-        return reply.changed
+        return (await self._manage(pb.PipeRequest(indexes=request), timeout)).indexes.changed
 
     async def _manage(self, request: pb.PipeRequest, timeout: Duration | None) -> pb.PipeReply:
         """Such a request has no level and no request ID, and can be retried anywhere like a strong put."""

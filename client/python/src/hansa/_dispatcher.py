@@ -284,7 +284,7 @@ class Dispatcher:
         return has_waited and not is_extended and job.deadline.at - now < min(self._timeout / 3, UNSTARTED_MAX)
 
     async def _make_up_for_wait(self, job: Job) -> None:
-        """Gives the handler its whole timeout. An older node ignores this, and a late result then causes a warning."""
+        """Gives the handler its whole timeout."""
         while not (job.has_ended or job.deadline.is_chosen) and (left := self._time_left(job)) > 0:
             try:
                 await self._consumer._extend_at(job.delivery.node, [job.delivery], max(left, ACK_TIMEOUT_MIN))

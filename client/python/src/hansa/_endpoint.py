@@ -10,6 +10,7 @@ import asyncio
 import copy
 import enum
 import math
+import re
 
 from google.protobuf.message import Message
 
@@ -32,6 +33,8 @@ PROBE_PAUSE_MIN, PROBE_PAUSE_MAX = 0.05, 1.0
 REAUTHENTICATE_EVERY = 1.0
 # Nodes reject request IDs with an old clock value. After this many seconds without one, a new handshake fetches one.
 CLOCK_OLD_AFTER = 300.0
+# The oldest supported node. An older node would ignore some options of a request.
+VERSION_MIN = (0, 5)
 
 
 class Role(enum.Enum):
@@ -243,12 +246,19 @@ class Endpoint:
                 raise unreachable(f"{url}: {error.message}") from None
             if not pipe.is_open:
                 raise unreachable(f"{url}: the connection broke after the handshake")
+            self._check_version(pipe.hello.version)
             self._check_identity(pipe.hello)
         except BaseException:
             if pipe:
                 pipe.close()
             raise
         return pipe
+
+    def _check_version(self, version: str) -> None:
+        numbers = re.match(r"([0-9]+)\.([0-9]+)", version)
+        if not numbers or (int(numbers[1]), int(numbers[2])) < VERSION_MIN:
+            problem = f"runs Hansa `{version}`, but this client needs version 0.5.0 or later: upgrade the node"
+            raise InvalidError("NOT_SERVED", f"{self.address.url} {problem}")._with_field("endpoints")
 
     def _check_identity(self, hello: pb.Hello) -> None:
         shared = self._shared

@@ -237,7 +237,7 @@ class AsyncLock:
             message = "the reply with the fencing number was lost, so the lock is being released: try again"
             raise IndeterminateError("UNKNOWN_OUTCOME", message, "maybe")
         if not fence:
-            message = "the reply has no fencing number: use a register keyspace, and upgrade all nodes"
+            message = "the reply has no fencing number: use a register keyspace"
             raise InvalidError("NOT_SERVED", message)
         tenure = _Tenure(value, fence, sent + VALID_PART * self._lease)
         if not tenure.is_valid():

@@ -12,7 +12,7 @@ from ._arguments import operation, token_bytes
 from ._atomic import Atomic
 from ._batch import BatchItem, BatchWriteResult
 from ._core import Core
-from ._errors import HansaError, IndeterminateError, InvalidError, invalid
+from ._errors import HansaError, IndeterminateError, invalid
 from ._pages import AsyncItems, AsyncPages
 from ._retry import Effect
 from ._session_state import SessionState
@@ -55,20 +55,6 @@ def _row(keyspace: str, key: Data, sort: Data, field: Field | None) -> dict[str,
 
 def _optional(data: Data | None) -> bytes | None:
     return None if data is None else to_bytes(data)
-
-
-def _check_applied(request: pb.PipeRequest, reply: pb.PipeReply) -> None:
-    """Discards the page of an older node, which ignores the options that it does not know and returns more rows."""
-    if request.HasField("query_index"):
-        return
-    if _wire.body(request).HasField("range") and not _wire.body(reply).range_applied:
-        ignored = "ranges"
-    elif (request.scan.HasField("start_after") or request.scan.slices) and not reply.scan.position_applied:
-        ignored = "`start_after` and `slice`"
-    else:
-        return
-    message = f"this node does not support {ignored}: upgrade it, or connect to an upgraded node"
-    raise InvalidError("NOT_SERVED", message)
 
 
 class AsyncOperations:
@@ -350,8 +336,7 @@ class AsyncOperations:
         request = pb.PipeRequest(scan=body) if isinstance(body, pb.ScanRequest) else pb.PipeRequest(query_index=body)
 
         def rows(reply: pb.ScanReply | pb.QueryIndexReply) -> Iterable[Row]:
-            # Nodes of version 0.1.0 ignore the key prefix of a scan.
-            return (_wire.row(it) for it in reply.rows if it.key.startswith(request.scan.key_prefix))
+            return (_wire.row(it) for it in reply.rows)
 
         select = pb.RANGE_SELECT_KEYS if keys_only else pb.RANGE_SELECT_UNSPECIFIED
         pages = self._pages(call, request, select, options, page_token, rows)
@@ -382,7 +367,6 @@ class AsyncOperations:
             if token and not request.HasField("members"):
                 _wire.body(request).ClearField("start_after")
             reply, receipt = await self._core.read(request, self._session, **read_options)
-            _check_applied(request, reply)
             body = _wire.body(reply)
             return Page(items=tuple(items(body)), next_token=body.next_page_token, receipt=receipt)
 

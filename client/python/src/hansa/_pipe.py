@@ -28,8 +28,6 @@ from .generated import kv_pb2 as pb
 PING_AFTER = 1.0
 # The node counts as silent if a ping or a connection attempt gets no response for this many seconds.
 SILENT_AFTER = 1.0
-# The number of requests in flight if the node states no limit.
-IN_FLIGHT_DEFAULT = 1024
 # A request is large if its encoding has more bytes than this.
 SMALL_REQUEST_BYTES_MAX = 16 << 10
 # The maximum size of the large requests in flight. The node reads a stream in order, so a request that waited there for
@@ -147,9 +145,8 @@ class Pipe:
         if not greeting.HasField("hello"):
             raise unreachable("the server did not send a handshake: use the client port of a Hansa node")
         self.hello = greeting.hello
-        in_flight = self.hello.in_flight_max or IN_FLIGHT_DEFAULT
-        self._slots = asyncio.Semaphore(in_flight)
-        self._waiting_slots = asyncio.Semaphore(self.hello.waiting_max or in_flight - in_flight // 4)
+        self._slots = asyncio.Semaphore(self.hello.in_flight_max)
+        self._waiting_slots = asyncio.Semaphore(self.hello.waiting_max)
         # The time until the handshake includes TCP and TLS, so it would overstate the round trip.
         started = monotonic()
         try:
@@ -175,7 +172,7 @@ class Pipe:
         needed: list[asyncio.Semaphore | _Bytes] = [self._slots]
         if _wire.body_name(request) in ("changes", "pull"):
             # Reads that wait for changes have their own limit, so that they cannot block other calls.
-            needed = [self._waiting_slots] if self.hello.waiting_max else [self._waiting_slots, self._slots]
+            needed = [self._waiting_slots]
         if (size := request.ByteSize()) > SMALL_REQUEST_BYTES_MAX:
             # The bytes come first, so that a request does not hold a slot while it waits for them.
             needed.insert(0, _Bytes(self._large_bytes, size))
@@ -208,7 +205,6 @@ class Pipe:
         self._changed.clear()
 
     def _ping(self) -> None:
-        # A node that does not know pings replies with an error, which also shows that it is alive.
         request_id = next(self._ids)
         self._pings[request_id] = self._pinged = _Moment.now()
         self._send(pb.PipeRequest(id=request_id, ping=True))
@@ -233,9 +229,6 @@ class Pipe:
         if request_id not in self._open:
             return
         if not self.connection.withdraw(self._stream, self._open[request_id].ticket):
-            if not self.hello.supports_cancel:
-                # The node counts the request until it replies, so the slot stays taken.
-                return
             # The node reads this before any request that reuses the slot.
             self._send(pb.PipeRequest(id=request_id, cancel=True))
         self._finish(request_id, None)

@@ -121,7 +121,7 @@ def field_options(fields: Iterable[str]) -> pb.RequestOptions:
 
 
 def split_range(options: RangeOptions, select: pb.RangeSelect) -> tuple[pb.Range | None, ReadOptions]:
-    """Separates the range from the other options. An empty range is None, which older nodes can also serve."""
+    """Separates the range from the other options. An empty range is None."""
     rest: dict[str, Any] = dict(options)
     bounds = {name: to_bytes(rest.pop(name)) for name in _filters.BOUNDS if name in rest}
     # An empty upper bound narrows the range.
@@ -222,13 +222,6 @@ def receipt(message: pb.ReplyHeader, attempts: int, elapsed: float, request_id: 
         request_id=request_id,
         projection=tuple(served.projection.fields) if served.HasField("projection") else None,
     )
-
-
-def has_keep_ttl(request: pb.PipeRequest) -> bool:
-    """Returns whether the request or one of its items has the option `keep_ttl`."""
-    message = body(request)
-    writes = message.items if body_name(request) in ("transact", "batch_write") else [message]
-    return any(getattr(it, "keep_ttl", False) for it in writes)
 
 
 def content(message: pb.GetReply | pb.BatchRow | pb.ScanRow | pb.Change) -> dict[str, Any]:

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::effect::Note;
 use crate::index::{IndexPage, IndexQuery};
 use crate::key::{NodeId, ShardId, shard_of};
@@ -18,8 +19,7 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer, admission};
-use crate::request::Level;
-use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Reply, Request};
+use crate::request::{Answer, Command, Level, Reason, Refusal, Reply, Request};
 
 const BUILDING: &str = "the index is not complete yet on any reachable replica of one of its shards; retry later. `hansa index list` \
     shows the progress";

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
+use crate::message::range::{RangeReport, RangeRequest};
 use crate::port::{Damaged, Reader};
 use crate::record::RequestId;
+use crate::request::Request;
+use crate::task::BackgroundTask;
 use crate::topology::Topology;
-use crate::unstable::range::{RangeReport, RangeRequest};
-use crate::unstable::{BackgroundTask, Request};
 use crate::version::{Origin, Seq};
 
 use crate::replica::pending::Requester;

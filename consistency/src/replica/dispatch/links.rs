@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::NodeId;
-use crate::message::Heartbeat;
+use crate::message::{Envelope, Heartbeat, Message};
 use crate::mutants::Mutant;
-use crate::unstable::{Capability, Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::step::Step;

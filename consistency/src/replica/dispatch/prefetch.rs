@@ -16,14 +16,16 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId, partition_prefix, prefix_end};
 use crate::layout;
 use crate::limits::{COLLECT_ROW_BYTES, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES};
-use crate::message::{Fetch, Need, Prefix, Repair, Run, Snapshot, Transfer, Votes};
+use crate::message::range::{RangeQuery, RangeRequest};
+use crate::message::{
+    Fetch, History, Message, Need, Prefix, Repair, Run, Snapshot, Transfer, Votes,
+};
 use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::{Entry, Record};
 use crate::register::acceptor::Accepted;
-use crate::request::Level;
-use crate::unstable::range::{RangeQuery, RangeRequest};
-use crate::unstable::{BackgroundTask, Command, History, Message, Request, Scan, TaskKind};
+use crate::request::{Command, Level, Request, Scan};
+use crate::task::{BackgroundTask, TaskKind};
 use crate::version::{Origin, Seq};
 
 use super::prefetch_reader::PrefetchReader;

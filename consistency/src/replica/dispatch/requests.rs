@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::effect::Note;
 use crate::key::{OpId, ShardId};
 use crate::register::intent::IntentStep;
-use crate::request::Level;
-use crate::unstable::{Capability, Command, Reason, Refusal, Request};
+use crate::request::{Command, Level, Reason, Refusal, Request};
 
 use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};

@@ -14,9 +14,8 @@ use crate::key::{Row, partition_prefix};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
 use crate::mutants::Mutant;
 use crate::record::Change;
-use crate::request::Level;
+use crate::request::{Answer, Command, Level, Reason, Refusal, Request};
 use crate::topology::Topology;
-use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 use crate::version::Dot;
 
 use crate::replica::Replica;

@@ -19,12 +19,13 @@ use crate::configuration::Stage;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::SHARES_AGAIN_MS;
+use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry};
+use crate::request::{Command, Reason, Refusal};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::unstable::{Command, Message, Reason, Refusal};
 use crate::value::{Overflow, Quota, State};
 use crate::version::{Ballot, Origin};
 

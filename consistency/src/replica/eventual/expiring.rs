@@ -1,10 +1,11 @@
 //! Eventual and session writes that depend on a row's expiry: writes to counters and set elements that have a time to live
 //! (`value/expiring.rs`), and puts that keep the expiry of a register.
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
+use crate::request::{Command, Reason, Refusal, Request};
 use crate::topology::ValueType;
-use crate::unstable::{Capability, Command, Reason, Refusal, Request};
 use crate::value::{Actor, Element, State, Update, Writer};
 use crate::version::Dot;
 

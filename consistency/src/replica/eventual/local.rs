@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::index::{IndexPage, IndexQuery};
@@ -13,10 +14,9 @@ use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry, Record};
 use crate::register::intent::IntentStep;
-use crate::request::{Found, Receipt};
+use crate::request::{Answer, Command, Found, Reason, Receipt, Refusal, Reply, Request, Scan};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::value::{Actor, Counter, Distinct, Element, Overflow, State};
 use crate::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 

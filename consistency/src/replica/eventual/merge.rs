@@ -5,12 +5,13 @@
 //! operations get new IDs (`value/chains.rs`). The causal dependencies of the original writes are not restored, because a backup is not a
 //! snapshot of one moment.
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::mutants::Mutant;
 use crate::record::Record;
-use crate::unstable::{Capability, Command, Reason, Refusal};
+use crate::request::{Command, Reason, Refusal};
 use crate::value::{Element, State};
 use crate::version::{Dot, Tag};
 

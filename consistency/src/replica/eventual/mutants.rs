@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::key::Order;
 use crate::mutants::Mutant;
 use crate::record::Record;
+use crate::request::Refusal;
 use crate::session::Context;
-use crate::unstable::Refusal;
 use crate::value::{Actor, Counter, State};
 use crate::version::Tag;
 

@@ -17,9 +17,8 @@ use crate::limits::{
 };
 use crate::mutants::{Mutant, Rules};
 use crate::record::RequestId;
-use crate::request::Level;
+use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
 use crate::session::Context;
-use crate::unstable::{Answer, Reason, Refusal, Reply, Request};
 use crate::version::Dot;
 
 use crate::limits::caps::Caps;

@@ -21,10 +21,9 @@ use crate::key::{Row, ShardId};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX};
 use crate::mutants::Mutant;
 use crate::record::{Change, RequestId};
-use crate::request::{Found, Level, ScannedRow};
+use crate::request::{Answer, Command, Found, Level, Reason, Refusal, Request, ScannedRow};
 use crate::session::Context;
 use crate::topology::ValueType;
-use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 use crate::version::Dot;
 
 use crate::replica::Replica;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::key::ShardId;
 use crate::mutants::Mutant;
 use crate::record::Entry;
-use crate::unstable::{Command, Refusal};
+use crate::request::{Command, Refusal};
 use crate::value::{Actor, Seen, Siblings, State};
 use crate::version::Dot;
 

@@ -3,10 +3,11 @@
 //! A touch always appends an entry, even if it changes nothing. Retries and `ack_regions` therefore work as for any other write. It builds
 //! only on the applied row, because it must not spread a write that may never be committed.
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::record::Change;
-use crate::unstable::{Answer, Capability, Command, Reason, Refusal, Request};
+use crate::request::{Answer, Command, Reason, Refusal, Request};
 use crate::value::Touch;
 use crate::version::Ballot;
 

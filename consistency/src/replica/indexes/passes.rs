@@ -18,7 +18,7 @@ use crate::replica::listing::decode_row;
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::session::Context;
-use crate::unstable::TaskKind;
+use crate::task::TaskKind;
 
 /// One page of a pass.
 struct PassPage {

@@ -22,10 +22,9 @@ use bytes::Bytes;
 use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{EXCHANGE_GROUPS, HEARTBEAT_IDLE_MS};
-use crate::message::{Prefix, Run, Statement};
+use crate::message::{Message, Prefix, Run, Statement};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
-use crate::unstable::Message;
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;

@@ -20,12 +20,11 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::PUSH_AGAIN_MS;
-use crate::message::{Append, Run};
+use crate::message::{Append, Message, Run};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Entry;
-use crate::request::Level;
-use crate::unstable::{Message, Reason, Refusal};
+use crate::request::{Level, Reason, Refusal};
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::internal_events::InternalEvent;

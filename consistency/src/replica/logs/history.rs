@@ -30,13 +30,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
+use crate::effect::Effect;
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
 use crate::limits::{HISTORY_LEAST_MS, HISTORY_SEGMENTS};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::site_rows::{DiscardedHistory, HeldHistory};
-use crate::unstable::Effect;
 use crate::version::{Origin, Seq};
 
 use self::sizes::{OpenEntries, median_size};

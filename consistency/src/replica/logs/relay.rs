@@ -10,10 +10,10 @@
 
 use std::time::Duration;
 
+use crate::effect::Effect;
 use crate::key::NodeId;
 use crate::limits::RELAYS_SHUNNED_MS;
-use crate::message::{Append, Place, Receiver};
-use crate::unstable::{Effect, Envelope, Message};
+use crate::message::{Append, Envelope, Message, Place, Receiver};
 
 use crate::replica::Replica;
 use crate::replica::step::Step;

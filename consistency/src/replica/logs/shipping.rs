@@ -12,11 +12,10 @@ use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::message::{Append, Receiver, Run};
+use crate::message::{Append, Message, Receiver, Run};
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::Entry;
-use crate::unstable::Message;
 use crate::version::{Dot, Origin, Seq};
 
 use crate::replica::Replica;

@@ -17,7 +17,7 @@
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::message::{SealStep, Sealing, Tail};
+use crate::message::{Message, SealStep, Sealing, Tail};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Committers;
@@ -26,7 +26,6 @@ use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Standing};
 use crate::roster::Decree;
-use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
 /// A flag in the term number of a push, set if the term comes from a seal. The term numbers of rosters never have this bit.

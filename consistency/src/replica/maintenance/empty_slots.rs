@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{Row, ShardId};
 use crate::layout;
@@ -20,7 +21,6 @@ use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::tombstone::Tombstone;
-use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;

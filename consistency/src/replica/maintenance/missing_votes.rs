@@ -8,6 +8,7 @@
 //! drops its slot. Its row shows the value's ballot and strong version. The value's request IDs are older than
 //! `Replica::request_time_bound`, because otherwise the voters that have the value do not retire the row.
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::layout;
@@ -16,7 +17,6 @@ use crate::port::Family;
 use crate::record::Record;
 use crate::register::Watermark;
 use crate::tombstone::{Collect, Tombstone};
-use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;

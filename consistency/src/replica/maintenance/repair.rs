@@ -39,14 +39,14 @@ use crate::limits::{
     REPAIR_AGAIN_MS, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS, REPAIR_SYMBOLS_FIRST,
     REPAIR_TRIES_MAX,
 };
-use crate::message::{Repair, secret};
+use crate::message::{Message, Repair, secret};
 use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
-use crate::unstable::{Message, TaskKind};
+use crate::task::TaskKind;
 use crate::version::Seq;
 
 mod damaged;

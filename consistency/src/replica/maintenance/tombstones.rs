@@ -40,17 +40,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{COLLECT_AGAIN_MS, COLLECT_LOOK_MS, COLLECT_ROUND_MS, COLLECT_STEP_MS};
+use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::register::{Slot, StrongValue, Watermark};
+use crate::task::TaskKind;
 use crate::tombstone::{Collect, Collected, Finding, Step as CollectStep, Tombstone};
-use crate::unstable::{Capability, Message, TaskKind};
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::maintenance::deleted::{DeletedRows, TombstoneSearch};

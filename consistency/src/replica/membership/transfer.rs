@@ -42,13 +42,12 @@ use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS};
-use crate::message::{Fetch, Need, Page, Statement, Transfer, Votes};
+use crate::message::{Fetch, Message, Need, Page, Statement, Transfer, Votes};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
 use crate::replica::peer::PullPurpose;
 use crate::replica::step::Step;
-use crate::unstable::Message;
 use crate::version::{Origin, Seq};
 
 /// The shards that remain to be fetched.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::clock::Hlc;
 use crate::key::KeyspaceId;
-use crate::unstable::Progress;
+use crate::message::Progress;
 
 /// The reports of one peer.
 #[derive(Clone, Debug, Default)]

@@ -10,12 +10,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId};
 use crate::limits::CURSOR_NODES_MAX;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
-use crate::unstable::Capability;
 
 use super::resolved::Resolved;
 

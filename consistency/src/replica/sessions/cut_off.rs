@@ -12,10 +12,10 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::key::{NodeId, RegionId};
 use crate::limits::HEARTBEAT_IDLE_MS;
-use crate::request::{Applied, Level};
-use crate::unstable::{Capability, Reason, Refusal, Request};
+use crate::request::{Applied, Level, Reason, Refusal, Request};
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::{Job, JobId, JobStage, Requester};

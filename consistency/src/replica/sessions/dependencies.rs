@@ -17,9 +17,8 @@ use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::pending::{Job, JobId};
 use crate::replica::replies::context_of;
-use crate::request::Level;
+use crate::request::{Command, Level, Refusal, Reply, Request};
 use crate::session::Context;
-use crate::unstable::{Command, Refusal, Reply, Request};
 
 /// Whether a request follows the rules of level `strong` for its token. That includes the local reads of a transaction.
 pub(super) fn waits_as_strong(request: &Request) -> bool {

@@ -12,8 +12,7 @@ use std::time::Duration;
 use crate::key::{NodeId, ShardId};
 use crate::mutants::Mutant;
 use crate::quorum::majority;
-use crate::request::Level;
-use crate::unstable::Request;
+use crate::request::{Level, Request};
 
 use crate::replica::Replica;
 use crate::replica::pending::{Job, JobId, JobStage};

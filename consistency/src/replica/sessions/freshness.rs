@@ -16,6 +16,7 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, ShardId};
 use crate::limits::CLOCK_SAMPLE_MS;
@@ -23,7 +24,6 @@ use crate::mutants::Mutant;
 use crate::quorum::Committers;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
-use crate::unstable::Capability;
 
 impl Replica {
     /// The replicas that commit a writer's entries, if their clocks can bound its staleness.

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use crate::key::{KeyspaceId, NodeId};
 use crate::mutants::Mutant;
-use crate::request::Applied;
-use crate::unstable::{Command, Reason, Refusal, Reply};
+use crate::request::{Applied, Command, Reason, Refusal, Reply};
 
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;

@@ -22,10 +22,9 @@ use crate::layout;
 use crate::limits::{
     CLOSED_TIMESTAMPS_STORE_MS, HEARTBEAT_BUSY_FOR_MS, HEARTBEAT_BUSY_MS, HEARTBEAT_IDLE_MS,
 };
-use crate::message::{Echo, Heartbeat};
+use crate::message::{Echo, Heartbeat, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::unstable::Message;
 
 use crate::replica::peer::{Peer, PeerClosedTimestamp};
 use crate::replica::step::{Step, damaged};

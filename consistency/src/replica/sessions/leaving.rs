@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use crate::configuration::{Moves, Stage};
 use crate::key::NodeId;
-use crate::request::{Applied, Level};
-use crate::unstable::{Envelope, Message, Reason, Refusal, Reply, Request};
+use crate::message::{Envelope, Message};
+use crate::request::{Applied, Level, Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;

@@ -14,10 +14,11 @@
 //! One mark stands for all earlier gaps, because gaps enter the configuration in the order of their ends
 //! (`membership/rejoin/lost/gaps.rs`).
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::gap::Gap;
+use crate::request::{Reason, Refusal, Reply, Request};
 use crate::session::Context;
-use crate::unstable::{Capability, Reason, Refusal, Reply, Request};
 
 use crate::replica::Replica;
 use crate::replica::pending::Job;

@@ -12,13 +12,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::TOKEN_NODE_KEPT_MS;
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::session::{Context, Writer};
-use crate::unstable::Capability;
 
 /// The times up to which nodes are confirmed.
 #[derive(Debug, Default)]

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{KeyspaceId, NodeId};
 use crate::limits::STABLE_LATE_MS;
+use crate::message::{Message, Progress};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Step;
-use crate::unstable::{Capability, Message, Progress};
 
 impl Replica {
     /// The time up to which this node has applied all writes to all of its shards, or `None` if that is unknown.

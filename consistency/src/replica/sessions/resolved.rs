@@ -16,9 +16,9 @@ use crate::gap::Gap;
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::{HEARTBEAT_BUSY_FOR_MS, REGION_AWAY_MS};
 use crate::mutants::{Mutant, Rules};
+use crate::request::{ChangeLevel, Reason, Refusal};
 use crate::session::Context;
 use crate::topology::Topology;
-use crate::unstable::{self, Reason, Refusal};
 use crate::version::{Origin, Seq};
 
 use crate::replica::Replica;
@@ -27,27 +27,6 @@ use crate::replica::step::Step;
 
 /// A log, and the sequence number and timestamp of its last applied entry.
 type LogEnd = (ShardId, Origin, (Seq, Hlc));
-
-/// The point at which a change stream delivers a change.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum ChangeLevel {
-    /// When the change is visible in this region.
-    Eventual,
-    /// When the replicas in every region hold the change, except for a minority that has failed or is far behind.
-    Stable,
-    /// When this region knows that the version is chosen, unless a newer chosen version of the row was already delivered.
-    Strong,
-}
-
-impl From<ChangeLevel> for unstable::ChangeLevel {
-    fn from(level: ChangeLevel) -> unstable::ChangeLevel {
-        match level {
-            ChangeLevel::Eventual => unstable::ChangeLevel::Eventual,
-            ChangeLevel::Stable => unstable::ChangeLevel::Stable,
-            ChangeLevel::Strong => unstable::ChangeLevel::Strong,
-        }
-    }
-}
 
 /// The times up to which a keyspace's changes can be delivered, once all of the replica's writes so far are durable.
 #[derive(Clone, Debug)]
@@ -211,11 +190,10 @@ impl Replica {
         &self,
         now: Now,
         keyspace: KeyspaceId,
-        level: impl Into<unstable::ChangeLevel>,
+        level: ChangeLevel,
     ) -> Result<Resolved, Refusal> {
-        let level = level.into();
         let mut resolved = self.resolved_here(now, keyspace)?;
-        resolved.is_strong = level == unstable::ChangeLevel::Strong;
+        resolved.is_strong = level == ChangeLevel::Strong;
         if resolved.is_strong && self.topology.is_regional(keyspace) {
             let why = "the regions of this keyspace do not agree on one order of writes; read its changes at level eventual or stable";
             return Err(Refusal::not_applied(Reason::LevelNotSupported, why));
@@ -226,7 +204,7 @@ impl Replica {
             resolved.without_quorum = cut_off.collect();
         }
         // A strong stream orders only the versions of each row.
-        if level == unstable::ChangeLevel::EventualByKey || resolved.is_strong {
+        if level == ChangeLevel::EventualByKey || resolved.is_strong {
             self.pass_late_writers(&mut resolved);
         }
         if level.is_stable() {

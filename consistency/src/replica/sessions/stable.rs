@@ -18,12 +18,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::{STABLE_LATE_MS, STABLE_WITHOUT_MS};
 use crate::mutants::Mutant;
 use crate::quorum::majority;
-use crate::unstable::{Capability, ChangeLevel};
+use crate::request::ChangeLevel;
 
 use super::resolved::Resolved;
 use crate::replica::Replica;

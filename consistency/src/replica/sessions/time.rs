@@ -25,7 +25,7 @@ mod readings;
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::clock::{Hlc, Now};
+use crate::clock::{ClockReport, Hlc, Now, TimeStatus};
 use crate::key::NodeId;
 use crate::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_RESERVE_MS, CLOCK_SLEW, CLOCK_SLOWED,
@@ -33,7 +33,6 @@ use crate::limits::{
 };
 use crate::mutants::{Mutant, Rules};
 use crate::topology::Topology;
-use crate::unstable::{ClockReport, TimeStatus};
 
 use jump::Jump;
 pub(crate) use readings::HeartbeatTime;

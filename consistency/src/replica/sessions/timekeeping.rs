@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
-use crate::clock::Now;
+use crate::capability::Capability;
+use crate::clock::{Now, TimeStatus};
 use crate::codec::Encode;
+use crate::event::Event;
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_WAITED_MS};
+use crate::message::{Envelope, Message};
 use crate::port::Family;
 use crate::register::intent::IntentStep;
-use crate::request::Level;
+use crate::request::{Command, Level, Request};
 use crate::transaction::is_record;
-use crate::unstable::{Capability, Command, Envelope, Event, Message, Request, TimeStatus};
 
 use super::time::{self, HeartbeatTime};
 use crate::replica::admission::ttl_of;

@@ -15,14 +15,15 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::{DEADLINE_MAX_MS, HEARTBEAT_BUSY_MS, SESSION_WAIT_MIN_MS};
+use crate::message::Message;
 use crate::mutants::Mutant;
-use crate::request::{Applied, Level};
+use crate::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use crate::session::{Context, Writer};
-use crate::unstable::{Capability, Command, Message, Reason, Refusal, Reply, Request};
 use crate::version::Origin;
 
 use crate::replica::internal_events::InternalEvent;

@@ -18,17 +18,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
+use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
+use crate::request::Request;
 use crate::session::Context;
-use crate::unstable::{Capability, Envelope, Message, Request};
 
 use super::dependencies::waits_as_strong;
 

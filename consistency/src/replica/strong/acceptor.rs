@@ -22,13 +22,12 @@ use std::sync::Arc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
-use crate::message::Vote;
+use crate::message::{Delegated, Message, Vote};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::proposer::Eventual;
 use crate::register::{Promise, ReadAnswer, Slot, StrongValue};
-use crate::unstable::{Delegated, Message};
 use crate::version::{Ballot, ShardEpoch};
 
 use crate::replica::Replica;

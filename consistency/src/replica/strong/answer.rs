@@ -9,6 +9,7 @@
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::{Row, ShardId};
@@ -16,11 +17,10 @@ use crate::limits::LOGGED_LATE_MS;
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::{Change, Entry};
-use crate::register::StrongValue;
 use crate::register::intent::{IntentAnswer, IntentStep};
-use crate::request::{Found, Level, Path, Receipt};
+use crate::register::{Action, Outcome, StrongValue};
+use crate::request::{Answer, Found, Level, Path, Reason, Receipt, Refusal, Reply, Request};
 use crate::session::Context;
-use crate::unstable::{Action, Answer, Capability, Outcome, Reason, Refusal, Reply, Request};
 use crate::value::{State, Unwritable};
 use crate::version::Ballot;
 

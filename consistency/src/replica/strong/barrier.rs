@@ -14,11 +14,13 @@
 use std::collections::BTreeMap;
 
 use crate::key::{KeyRange, KeyspaceId, Row, ShardId};
+use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::register::intent::IntentStep;
 use crate::register::operation::{Expect, NO_ETAG};
-use crate::unstable::{Action, Envelope, Message, Operation, Refusal};
+use crate::register::{Action, Operation};
+use crate::request::Refusal;
 use crate::version::Ballot;
 
 use crate::replica::Replica;

@@ -5,12 +5,13 @@
 use std::slice::from_ref;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::key::Row;
 use crate::limits::transactions::CLAIM_UNITS;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
+use crate::request::{Command, Reason};
 use crate::transaction::{IntentStep, KeptPriority, Priority, TimeUnit};
-use crate::unstable::{Capability, Command, Reason};
 
 use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Step;

@@ -39,10 +39,10 @@ use crate::limits::{
     COMBINE_BYTES_MAX, GROUP_OPERATIONS_MAX, GROUPS_AWAY_MAX, HANDED_FOR_MS, HEARTBEAT_IDLE_MS,
     OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNER_WAIT_MS,
 };
-use crate::message::Vote;
+use crate::message::{Message, Vote};
 use crate::mutants::Mutant;
+use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
-use crate::unstable::{Batch, Combined, Executed, Message};
 use crate::version::{Ballot, Origin};
 
 use crate::replica::step::Step;

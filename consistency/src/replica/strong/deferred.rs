@@ -7,8 +7,8 @@ use crate::key::Row;
 use crate::replica::pending::JobId;
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
+use crate::request::Command;
 use crate::transaction::{IntentStep, TransactionId};
-use crate::unstable::Command;
 
 impl Replica {
     /// Defers a job if it is such a finish, and returns whether it did.

@@ -26,14 +26,13 @@ use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
-use crate::message::Vote;
+use crate::message::{Delegate, Delegated, Message, Vote};
 use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::quorum::Voters;
 use crate::register::acceptor::Nack;
-use crate::register::{Along, Promise, Promises, Slot, StrongValue};
+use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue, Taken, take_delegated};
 use crate::request::Path;
-use crate::unstable::{Batch, Delegate, Delegated, Message, Taken, take_delegated};
 use crate::version::Ballot;
 
 use crate::replica::step::Step;

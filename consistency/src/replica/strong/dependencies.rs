@@ -21,13 +21,15 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
+use crate::effect::Effect;
 use crate::key::Row;
 use crate::layout;
+use crate::message::{Envelope, Message};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader, Write};
-use crate::unstable::{Capability, Effect, Envelope, Message};
 use crate::version::Ballot;
 
 use crate::replica::Replica;

@@ -17,12 +17,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::effect::Effect;
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{FINISH_UNITS, INTENT_SEARCH_MS, INTENT_UNITS};
 use crate::mutants::Mutant;
 use crate::register::StrongValue;
+use crate::request::{Answer, Command};
 use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, TimeUnit, TransactionId};
-use crate::unstable::{Answer, Command, Effect};
 use crate::version::Ballot;
 
 use crate::replica::step::Step;

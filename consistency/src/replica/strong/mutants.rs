@@ -8,13 +8,14 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, Row};
+use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::quorum::{Tally, Voters};
 use crate::record::{Change, Entry, Record};
 use crate::register::strong_value::Place;
-use crate::register::{Base, StrongValue};
+use crate::register::{Base, Batch, Outcome, StrongValue};
+use crate::request::{Command, Refusal, Reply};
 use crate::session::Context;
-use crate::unstable::{Batch, Command, Message, Outcome, Refusal, Reply};
 use crate::value::State;
 use crate::version::Ballot;
 

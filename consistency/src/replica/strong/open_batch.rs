@@ -14,9 +14,8 @@ use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId};
 use crate::limits::{GROUPS_AWAY_AT_ONCE, GROUPS_AWAY_MAX, GROUPS_KEPT_MAX};
 use crate::quorum::Tally;
-use crate::register::{Along, Attempt, StrongValue};
+use crate::register::{Along, Attempt, Operation, Outcome, StrongValue};
 use crate::request::Path;
-use crate::unstable::{Operation, Outcome};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;

@@ -10,9 +10,8 @@ use crate::register::StrongValue;
 use crate::replica::Replica;
 use crate::replica::pending::JobId;
 use crate::replica::step::Step;
-use crate::request::Level;
+use crate::request::{Level, Reason, Reply};
 use crate::transaction::{Intent, IntentStep, TransactionId, TransactionTag};
-use crate::unstable::{Reason, Reply};
 use crate::value::State;
 use crate::version::Ballot;
 

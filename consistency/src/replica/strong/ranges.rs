@@ -29,6 +29,10 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::index::{Index, IndexPage, IndexedRow};
 use crate::key::{NodeId, Row, ShardId};
+use crate::message::Message;
+use crate::message::range::{
+    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+};
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::replica::dead_runs::RunKind;
@@ -39,12 +43,10 @@ use crate::replica::replies::strong_level_name;
 use crate::replica::step::Step;
 use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
-use crate::request::{Found, Level, Path, Receipt, ScannedRow};
-use crate::session::Context;
-use crate::unstable::range::{
-    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+use crate::request::{
+    Answer, Command, Found, Level, Path, Reason, Receipt, Refusal, Reply, Request, ScannedRow,
 };
-use crate::unstable::{Answer, Command, Message, Reason, Refusal, Reply, Request};
+use crate::session::Context;
 
 use self::report::digest_of;
 

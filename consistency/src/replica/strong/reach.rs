@@ -14,8 +14,7 @@ use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::quorum::majority_time;
-use crate::request::Applied;
-use crate::unstable::{Reason, Refusal};
+use crate::request::{Applied, Reason, Refusal};
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Requester};

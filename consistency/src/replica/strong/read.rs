@@ -13,13 +13,12 @@ use std::time::Duration;
 use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
-use crate::message::Vote;
+use crate::message::{Message, Vote};
 use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
-use crate::request::{Level, Path};
-use crate::unstable::{Answer, Message, Reason, Reply};
+use crate::request::{Answer, Level, Path, Reason, Reply};
 use crate::version::Ballot;
 
 use crate::replica::pending::JobId;

@@ -31,8 +31,8 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
-use crate::request::Level;
-use crate::unstable::{Command, Request, TaskKind};
+use crate::request::{Command, Level, Request};
+use crate::task::TaskKind;
 use crate::version::Ballot;
 
 use crate::replica::pending::{JobId, Jobs, Requester};

@@ -16,8 +16,7 @@ use crate::register::StrongValue;
 use crate::register::intent::IntentStep;
 use crate::replica::Replica;
 use crate::replica::step::Step;
-use crate::request::Level;
-use crate::unstable::{Reason, Refusal, Request};
+use crate::request::{Level, Reason, Refusal, Request};
 use crate::value::State;
 use crate::version::Ballot;
 

@@ -10,11 +10,10 @@
 use crate::conflict::Conflict;
 use crate::key::Row;
 use crate::mutants::Mutant;
-use crate::register::Expect;
+use crate::register::{Action, Expect, Operation, Outcome};
 use crate::replica::Replica;
 use crate::replica::step::Step;
 use crate::replica::strong::open_batch::{BatchProposal, OpenBatch};
-use crate::unstable::{Action, Operation, Outcome};
 use crate::value::State;
 use crate::version::Stamp;
 

@@ -17,9 +17,8 @@ use crate::layout;
 use crate::limits::{CLOCKS_APART_MAX_MS, KEPT_FOR_MS};
 use crate::mutants::Mutant;
 use crate::port::Family;
-use crate::register::{Along, Base, Kept};
+use crate::register::{Action, Along, Base, Kept};
 use crate::request::Path;
-use crate::unstable::Action;
 use crate::version::Ballot;
 
 use crate::replica::step::Step;

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::codec::DecodeError;
 use crate::key::Row;
 use crate::layout;
@@ -20,7 +21,6 @@ use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
 use crate::register::paged::{Paging, page_key};
 use crate::register::strong_value::request_ids::{RequestIds, TableCache};
-use crate::unstable::Capability;
 use crate::version::Ballot;
 
 use crate::replica::Replica;

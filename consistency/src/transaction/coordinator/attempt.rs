@@ -19,13 +19,12 @@ use crate::limits::transactions::{
     HOT_INTENT_UNITS, INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS_MAX, INTENT_UNITS,
 };
 use crate::mutants::Mutant;
-use crate::request::Applied;
+use crate::request::{Applied, Refusal};
 use crate::transaction::completion::Unfinished;
 use crate::transaction::record::TransactionRecord;
 use crate::transaction::{
     Abandoned, Host, IntentAnswer, Member, Priority, TimeUnit, TransactionId,
 };
-use crate::unstable::Refusal;
 
 /// The result of a prepare.
 pub(super) type Answered = Result<IntentAnswer, Refusal>;

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Participant;
 use crate::key::Row;
-use crate::request::Applied;
+use crate::request::{Applied, Reason, Refusal};
 use crate::transaction::{Call, Failed, FailedItem};
-use crate::unstable::{Reason, Refusal};
 
 /// Failed items that an error message names. The message must fit into the trailers of a gRPC call.
 const NAMED_ITEMS_MAX: usize = 5;

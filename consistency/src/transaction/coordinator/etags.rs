@@ -20,13 +20,12 @@ use super::errors::not_applied;
 use super::plan::Plan;
 use super::reader::observed;
 use crate::key::Row;
-use crate::request::Level;
+use crate::request::{Command, Level, Reason, Refusal, Request};
 use crate::transaction::steps::intent_answer;
 use crate::transaction::{
     Call, Committed, Failed, Host, IntentAnswer, IntentStep, Member, Observed, Owner, Prepare,
     TransactionId, TransactionNumber, TransactionTag,
 };
-use crate::unstable::{Command, Reason, Refusal, Request};
 use crate::version::STAMP_BYTES;
 
 /// The search for the etags of one attempt.

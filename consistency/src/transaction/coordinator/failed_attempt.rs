@@ -8,10 +8,9 @@ use super::errors::{not_applied, too_old};
 use super::plan::Plan;
 use super::{Coordinator, Participant};
 use crate::key::Row;
-use crate::request::Applied;
+use crate::request::{Applied, Reason, Refusal};
 use crate::transaction::completion::Unfinished;
 use crate::transaction::{Abandoned, Host, IntentAnswer, IntentStep, Member, Recovered, Ticket};
-use crate::unstable::{Reason, Refusal};
 
 /// Attempts with an unknown outcome after which a call fails.
 const DOUBTS_MAX: u32 = 3;

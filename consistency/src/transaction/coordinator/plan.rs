@@ -14,8 +14,8 @@ use crate::clock::Hlc;
 use crate::key::Row;
 use crate::limits::transactions::{GROUP_BYTES_MAX, GROUP_READ_BYTES_MAX, GROUP_ROWS_MAX};
 use crate::mutants::Mutant;
+use crate::request::{Reason, Refusal};
 use crate::transaction::{Call, Host, Member, Observed, Target, TransactionId, Verdict, Write};
-use crate::unstable::{Reason, Refusal};
 
 /// The evaluations of all members, and their combined effect on each row.
 #[derive(Default)]

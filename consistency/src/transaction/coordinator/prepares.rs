@@ -10,13 +10,13 @@ use crate::key::{RegionId, Row};
 use crate::limits::DEADLINE_MAX_MS;
 use crate::mutants::Mutant;
 use crate::record::RequestId;
+use crate::request::{Answer, Refusal, Reply, Request};
 use crate::session::Context;
 use crate::transaction::steps::intent_answer;
 use crate::transaction::{
     Host, IntentAnswer, IntentStep, Member, NewVersion, Owner, Prepare, TransactionId,
     TransactionTag, Verdict,
 };
-use crate::unstable::{Answer, Refusal, Reply, Request};
 
 impl Attempt {
     /// The list in the deciding record's intent.

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::key::Row;
-use crate::request::Found;
+use crate::request::{Answer, Found, Reason, Refusal, Reply, Request};
 use crate::transaction::record::is_record;
 use crate::transaction::steps::{Steps, unexpected_answer};
 use crate::transaction::{Call, Host, IntentAnswer, IntentStep, Observed};
-use crate::unstable::{Answer, Reason, Refusal, Reply, Request};
 
 /// A row, and the call in whose session and by whose deadline it is read.
 pub(super) type Wanted<'a> = (&'a Row, &'a Call);

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use super::plan::{Evaluation, Plan, RowUse};
 use super::{Coordinator, Participant};
 use crate::mutants::Mutant;
+use crate::request::{Reason, Refusal};
 use crate::transaction::{
     Committed, Failed, FailedItem, Host, Member, Observed, TransactionId, Verdict, Write, Written,
 };
-use crate::unstable::{Reason, Refusal};
 use crate::version::Stamp;
 
 impl Plan {

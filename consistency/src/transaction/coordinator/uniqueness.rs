@@ -18,10 +18,9 @@ use crate::index::{IndexQuery, UniqueIndex, owner_ttl, time_to_live};
 use crate::key::Row;
 use crate::limits::indexes::OWNER_CHANGES_MAX;
 use crate::mutants::Mutant;
-use crate::request::Level;
+use crate::request::{Answer, Command, Level, Reason, Refusal, Request};
 use crate::transaction::steps::unexpected_answer;
 use crate::transaction::{Call, Host, Observed, Target, Verdict, Write};
-use crate::unstable::{Answer, Command, Reason, Refusal, Request};
 
 /// The number of other rows that are read at once. The reads end at the first duplicate, because each row can have the maximum size.
 const RIVALS_AT_ONCE: usize = 8;

@@ -8,8 +8,8 @@ use super::plan::Plan;
 use crate::key::Row;
 use crate::mutants::Mutant;
 use crate::register::fence::fence_of;
+use crate::request::Refusal;
 use crate::transaction::{Host, IntentStep, Member};
-use crate::unstable::Refusal;
 
 impl<H: Host, M: Member> Coordinator<'_, H, M> {
     /// Returns whether strong reads prove that the values are a snapshot. A strong write took effect before it could be read locally, so

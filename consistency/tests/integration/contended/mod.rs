@@ -23,8 +23,7 @@ use std::time::Duration;
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Level, Path};
-use hansa_consistency::unstable::{Command, Reply, Request};
+use hansa_consistency::request::{Command, Level, Path, Reply, Request};
 
 use super::support::Random;
 use super::support::cluster::Cluster;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::Row;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use super::{Load, REGISTERS, THREE_OF_THREE};
 use crate::support::Play;

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::transaction::{Call, Condition, Item};
-use hansa_consistency::unstable::{Answer, Command, Request};
+use hansa_consistency::request::{Answer, Command, Level, Request};
+use hansa_consistency::transaction::{Call, Condition, Item};
 
 use super::slow_link::{increment, rows, with_slow_links};
 use crate::support::cluster::Cluster;

@@ -10,11 +10,10 @@ use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::replica::Retention;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Request};
+use hansa_consistency::transaction::{
     Call, Committed, Condition, Failed, FunctionRun, Item, ItemChange,
 };
-use hansa_consistency::unstable::{Answer, Command, Reason, Request};
 
 use crate::support::Random;
 use crate::support::cluster::{Cluster, topology};

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange};
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::transaction::{Call, Condition, Item, ItemChange};
 
 use crate::support::cluster::Cluster;
 use crate::support::{Play, Random, words};

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::{Play, words};

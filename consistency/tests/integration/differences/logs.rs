@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use super::{cluster, rows_at};
 use crate::support::post::Pattern;

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::limits::{REPAIR_ROWS_NAMED, REPAIR_SYMBOLS_FIRST, REPAIR_SYMBOLS_MAX};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{BatchSizes, RepairProgress};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::Event;
 use hansa_consistency::value::{Actor, Counter, State};
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 use proptest::prelude::*;

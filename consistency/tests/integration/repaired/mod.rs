@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{PairProgress, RepairProgress, digest};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::Event;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 

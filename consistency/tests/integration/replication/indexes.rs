@@ -3,14 +3,15 @@
 use std::ops::Bound;
 
 use hansa_consistency::configuration::FORMAT_5;
-use hansa_consistency::key::{KeyRange, Order};
-use hansa_consistency::port::{Prefetched, Prefetcher, ScanRange};
-use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::unstable::index::{
+use hansa_consistency::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
 };
-use hansa_consistency::unstable::range::{RangeQuery, RangeRequest};
-use hansa_consistency::unstable::{Answer, BackgroundTask, Scan};
+use hansa_consistency::key::{KeyRange, Order};
+use hansa_consistency::message::range::{RangeQuery, RangeRequest};
+use hansa_consistency::port::{Prefetched, Prefetcher, ScanRange};
+use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::request::{Answer, Scan};
+use hansa_consistency::task::BackgroundTask;
 
 use super::*;
 

@@ -24,23 +24,24 @@ use bytes::Bytes;
 
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode;
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
 use hansa_consistency::layout;
 use hansa_consistency::limits::{
     EXCHANGE_GROUPS, EXCHANGE_SHARDS_MAX, PULLS_PER_PEER_MAX, PUSH_AGAIN_MS, PUSH_BYTES_MAX,
 };
-use hansa_consistency::message::{Append, Echo, Heartbeat, Prefix, Run, Statement};
+use hansa_consistency::message::{
+    Append, Echo, Envelope, Heartbeat, Message, Prefix, Run, Statement,
+};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Damaged, Family, Reader};
 use hansa_consistency::record::{Change, Entry};
 use hansa_consistency::replica::inspection::{self, ShardSummary};
 use hansa_consistency::replica::{Config, Opened, Replica, Retention, Status};
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{
-    Command, Effect, Envelope, Event, Message, Reason, Refusal, Reply, Request,
-};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{KeyRange, Order};
-use hansa_consistency::unstable::{Answer, Scan};
+use hansa_consistency::request::{Answer, Scan};
 
 use super::*;
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::request::{Answer, Command, Found, Level};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

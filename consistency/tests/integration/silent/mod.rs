@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Level, Path, Receipt};
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Path, Receipt, Request};
 
 use super::support::cluster::Cluster;
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Command, Refusal, Reply, Request};
+use hansa_consistency::request::{Applied, Command, Level, Refusal, Reply, Request};
 use proptest::prelude::*;
 
 use super::support::cluster::Cluster;

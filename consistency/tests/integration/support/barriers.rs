@@ -11,11 +11,9 @@
 use std::collections::BTreeMap;
 
 use hansa_consistency::configuration::{Change, Configuration};
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{BarrierGoal, IndexId, ListedUnique, awaited_nodes, unchecked_rows};
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::unstable::Event;
-use hansa_consistency::unstable::index::{
-    BarrierGoal, IndexId, ListedUnique, awaited_nodes, unchecked_rows,
-};
 
 use super::cluster::Cluster;
 use super::words::{self, ClusterSize, Words};

@@ -7,8 +7,8 @@
 //! time NODES                             prints how far cluster time and calendar time are from the true time, in whole seconds
 //! ```
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Event;
 
 use super::cluster::{Cluster, WALL_MS};
 use super::words::{self, ClusterSize, Words};

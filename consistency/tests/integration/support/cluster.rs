@@ -17,7 +17,8 @@ use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::effect::Note;
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{ClusterId, NodeId, OpId, RegionId, Row, is_index_entry};
 use hansa_consistency::mutants::Rules;
@@ -26,11 +27,9 @@ use hansa_consistency::record::Record;
 use hansa_consistency::replica::{
     BatchSizes, Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
+use hansa_consistency::task::BackgroundTask;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{
-    BackgroundTask, Command, Effect, Event, Refusal, Reply, Request,
-};
 use hansa_consistency::value::State;
 
 use super::barriers::read_catalog;
@@ -150,7 +149,7 @@ pub(crate) struct Cluster {
     pub(crate) rules: Rules,
     pub(crate) retention: Retention,
     /// Whether a frozen node sends the messages that do not depend on its unsynced writes, and so
-    /// [may leave early](hansa_consistency::unstable::Envelope::may_leave_early). Otherwise all of its messages wait for the sync.
+    /// [may leave early](hansa_consistency::message::Envelope::may_leave_early). Otherwise all of its messages wait for the sync.
     pub(crate) sends_early: bool,
 }
 

@@ -36,9 +36,9 @@ use std::time::Duration;
 use hansa_consistency::configuration::{
     Absences, Change, Configuration, FORMAT_CONFIGURED, Proposal,
 };
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::{Mixing, Topology};
-use hansa_consistency::unstable::Event;
 
 use super::cluster::{Cluster, topology};
 use super::words::{self, ClusterSize, Words};

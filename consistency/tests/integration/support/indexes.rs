@@ -29,13 +29,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::key::{NodeId, Row, ShardId, is_index_entry};
-use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::index::{
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{
     FieldKind, Index, IndexField, IndexId, IndexList, IndexProgress, Source, StoredIndex,
     UniqueIndex, verify,
 };
-use hansa_consistency::unstable::{Event, Request};
+use hansa_consistency::key::{NodeId, Row, ShardId, is_index_entry};
+use hansa_consistency::request::Request;
+use hansa_consistency::topology::Topology;
 
 use super::cluster::Cluster;
 use super::disk::Disk;

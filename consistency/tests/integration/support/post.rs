@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::message::{Envelope, Message};
 
 use super::Random;
 
@@ -17,7 +17,7 @@ pub(crate) struct Mail {
     pub(crate) envelope: Envelope,
 }
 
-/// Selects messages by their [`Message::name`](hansa_consistency::unstable::Message::name), sender and receiver.
+/// Selects messages by their [`Message::name`](hansa_consistency::message::Message::name), sender and receiver.
 #[derive(Clone, PartialEq)]
 pub(crate) struct Pattern {
     /// The message names to match. An empty list matches every name.

@@ -7,13 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Reason, Refusal, Reply, Request};
+use hansa_consistency::transaction::{
     Abandoned, AttemptIds, Call, Committed, Failed, Item, KeptClaims, ManualQueue, Next, Observed,
     Process, TransactionId, evaluate,
 };
-use hansa_consistency::unstable::{Capability, Event, Reason, Refusal, Reply, Request};
 
 use super::cluster::Cluster;
 use super::render;

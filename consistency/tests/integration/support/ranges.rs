@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::FORMAT_4;
+use hansa_consistency::index::{Criteria, IndexQuery};
 use hansa_consistency::key::{Bounds, KeyRange, NodeId, Order, Row, partition_prefix};
-use hansa_consistency::unstable::clear::Clear;
-use hansa_consistency::unstable::index::{Criteria, IndexQuery};
-use hansa_consistency::unstable::{Command, Refusal, Reply, Request, Scan};
+use hansa_consistency::request::clear::Clear;
+use hansa_consistency::request::{Command, Refusal, Reply, Request, Scan};
 
 use super::cluster::Cluster;
 use super::words::{self, Words};

@@ -31,8 +31,7 @@ use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::port::{Family, Reader};
 use hansa_consistency::record::Entry;
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::Found;
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::{ChangeLevel, Found};
 
 use super::cluster::Cluster;
 use super::words::{self, Words};

@@ -6,14 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::conflict::{Conflict, Decider};
+use hansa_consistency::index::{IndexPage, IndexedRow, owner_range};
 use hansa_consistency::key::{Field, FieldType, NodeId, RegionId, Row};
 use hansa_consistency::record::Record;
 use hansa_consistency::register::Bundle;
-use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::request::{Answer, Applied, Found, Level, Refusal, Reply};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::index::{IndexPage, IndexedRow, owner_range};
-use hansa_consistency::unstable::transaction::{Committed, Failed, Item, Observed};
-use hansa_consistency::unstable::{Answer, Refusal, Reply};
+use hansa_consistency::transaction::{Committed, Failed, Item, Observed};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 

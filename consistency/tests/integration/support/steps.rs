@@ -8,8 +8,8 @@
 //! proceed NODES TASK                   ends the suspension
 //! ```
 
+use hansa_consistency::event::Event;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::unstable::Event;
 
 use super::cluster::Cluster;
 use super::words::{ClusterSize, Words};

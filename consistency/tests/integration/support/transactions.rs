@@ -38,9 +38,7 @@ use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::unstable::transaction::{
-    Condition, FunctionRun, Item, ItemChange, TransactionNumber,
-};
+use hansa_consistency::transaction::{Condition, FunctionRun, Item, ItemChange, TransactionNumber};
 use hansa_consistency::version::Stamp;
 
 use super::cluster::Cluster;

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
+use hansa_jepsen_cluster::dynamodb::{keyspace, start};
 use hansa_jepsen_cluster::target::Target as _;
-use hansa_jepsen_cluster::unstable::dynamodb::{keyspace, start};
 use serde::Serialize;
 use tokio::runtime::Handle;
 

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result, ensure};
 use hansa_client::{Client, Consistency, Expect};
 use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::dynamodb::start;
 use hansa_jepsen_cluster::target::Target as _;
-use hansa_jepsen_cluster::unstable::dynamodb::start;
 use serde::Serialize;
 
 use super::bars::{Bar, MS};

@@ -12,7 +12,7 @@ use hansa_jepsen_check::workload::REGISTERS;
 use hansa_jepsen_cluster::cluster::process;
 use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
-use hansa_jepsen_cluster::unstable::{Fleet, Flow, Traffic};
+use hansa_jepsen_cluster::{Fleet, Flow, Traffic};
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{ChangesRequest, changes_request};
 use serde::Serialize;

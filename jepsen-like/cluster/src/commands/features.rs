@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum as _};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::random::Random;
 use tokio::runtime::{Builder, Runtime};
 

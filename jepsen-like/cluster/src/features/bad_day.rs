@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_consistency::unstable::availability::{Feature, RECOVERY_MAX, STALL_MAX};
+use hansa_consistency::availability::{Feature, RECOVERY_MAX, STALL_MAX};
 use hansa_jepsen_check::nemesis::Layout;
 
 use super::dynamodb::Tables;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow};
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use tokio::time::{sleep, timeout};
 use tonic::async_trait;
 

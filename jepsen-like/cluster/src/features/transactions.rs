@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use futures_util::future::try_join_all;
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, ListWorkload, Outcome};
 use tonic::async_trait;
 

@@ -1,9 +1,9 @@
 //! The model's history: strong calls with their results, and eventual writes.
 
 use bytes::Bytes;
+use hansa_consistency::register::Operation;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Operation;
 use hansa_consistency::version::Dot;
 
 /// Identifies the write that produced a register's value. Call `i` writes version `i + 1`, and eventual write `k`

@@ -1,9 +1,9 @@
 //! Checks causality: the contexts and versions in replies never go backward in real time, and replies include the
 //! required eventual writes.
 
+use hansa_consistency::register::Action as Does;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Action as Does;
 
 use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};
 

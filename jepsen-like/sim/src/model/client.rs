@@ -3,10 +3,9 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::record::RequestId;
-use hansa_consistency::register::{Expect, StrongValue};
+use hansa_consistency::register::{Action as Does, Expect, Operation, Outcome, StrongValue};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Action as Does, Operation, Outcome};
 
 use super::calls::{Action, Call, Condition, EVENTUAL_MAX, NEVER, ObservedRow, Reply, Version};
 use super::logs::bytes_of;

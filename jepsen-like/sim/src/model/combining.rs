@@ -3,7 +3,7 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::mutants::Mutant;
-use hansa_consistency::unstable::{Batch, Combined, Executed, Outcome};
+use hansa_consistency::register::{Batch, Combined, Executed, Outcome};
 use hansa_consistency::version::{Ballot, ShardEpoch};
 
 use super::proposer::{Group, Phase, Proposal};

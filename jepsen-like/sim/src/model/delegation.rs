@@ -5,10 +5,9 @@
 //! through five regions.
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Vote;
+use hansa_consistency::message::{Delegate, Delegated, Vote};
 use hansa_consistency::mutants::Mutant;
-use hansa_consistency::register::{Along, Promise, Promises};
-use hansa_consistency::unstable::{Delegate, Delegated, Taken, take_delegated};
+use hansa_consistency::register::{Along, Promise, Promises, Taken, take_delegated};
 use hansa_consistency::version::Ballot;
 
 use super::combining::Batches;

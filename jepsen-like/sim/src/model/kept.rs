@@ -1,7 +1,7 @@
 //! Models reserved ballots in `hansa_consistency::replica`: a proposer that writes again skips the prepare phase.
 
 use hansa_consistency::mutants::Mutant;
-use hansa_consistency::unstable::Action;
+use hansa_consistency::register::Action;
 
 use super::proposer::{Group, Phase};
 use super::world::World;
@@ -30,7 +30,7 @@ impl World {
             return false;
         };
         // A read must report a quorum's state, so it cannot skip the prepare phase.
-        let reads = |batch: &hansa_consistency::unstable::Batch| {
+        let reads = |batch: &hansa_consistency::register::Batch| {
             let mut actions = batch.operations.iter().map(|it| &it.action);
             actions.any(|action| *action == Action::Read)
         };

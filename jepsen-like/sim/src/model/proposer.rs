@@ -9,10 +9,11 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Mutant;
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::strong_value::Place;
-use hansa_consistency::register::{Along, Attempt, Base, Kept, Promise, StrongValue, Watermark};
+use hansa_consistency::register::{
+    Action, Along, Attempt, Base, Batch, Kept, Outcome, Promise, StrongValue, Watermark,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Action, Batch, Outcome};
 use hansa_consistency::version::Ballot;
 
 use super::calls::Version;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::mutants::Mutant;
 use hansa_consistency::quorum::Tally;
-use hansa_consistency::register::{Decision, ReadAnswer, Reading, StrongValue};
-use hansa_consistency::unstable::Outcome;
+use hansa_consistency::register::{Decision, Outcome, ReadAnswer, Reading, StrongValue};
 use hansa_consistency::version::Ballot;
 
 use super::world::{Body, World};

@@ -2,11 +2,10 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
-use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::strong_value::Place;
+use hansa_consistency::register::{Action as Does, Batch, Operation, Outcome, StrongValue};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Action as Does, Batch, Operation, Outcome};
 use hansa_consistency::version::{Ballot, Dot, Origin};
 
 use super::calls::{Action, Call, EventualWrite, History, ObservedRow, Reply};

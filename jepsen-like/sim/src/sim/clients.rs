@@ -10,10 +10,11 @@ use bytes::Bytes;
 use hansa_consistency::key::{Field, KeyspaceId, NodeId, RegionId, Row, prefix_end, sort_prefix};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::register::{self, Alteration, Bundle};
-use hansa_consistency::request::{Applied, Found, Level, Path};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Path, Reason, Refusal, Reply, Request, Scan,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use hansa_consistency::value::Seen;
 use hansa_jepsen_check::history::{
     self, CONDITION_FAILED, Change, Datum, Expect, Held, Op, Record, Replacement, Status,
@@ -30,15 +31,13 @@ use super::sdk::{self, Sdk};
 use super::several::{self, Several};
 
 /// The register keyspace of the simulated cluster; the others follow as in [`keyspaces::ALL`].
-pub const REGISTERS: KeyspaceId = KeyspaceId(0);
+pub(crate) const REGISTERS: KeyspaceId = KeyspaceId(0);
 /// The counter keyspace of the simulated cluster.
-pub const COUNTERS: KeyspaceId = KeyspaceId(1);
-/// The set keyspace of the simulated cluster.
-pub const SETS: KeyspaceId = KeyspaceId(2);
+pub(crate) const COUNTERS: KeyspaceId = KeyspaceId(1);
 /// More rows than any partition key of a workload has.
 const PAGE_ROWS: usize = 100;
 /// The default number of shards of each keyspace.
-pub const SHARDS: u16 = 4;
+pub(crate) const SHARDS: u16 = 4;
 /// The workload itself chooses request IDs and `ack_regions`. Values never expire, because the checkers of histories do not know expiry.
 const CHANCES: Chances = Chances {
     ttl: 200,
@@ -196,7 +195,12 @@ impl Process {
 
 /// The row of a key's name in a keyspace with this number of shards; `None` when a part is out of its bounds.
 #[must_use]
-pub fn row_in(shards: u16, keyspace: KeyspaceId, key: &str, element: Option<&str>) -> Option<Row> {
+pub(crate) fn row_in(
+    shards: u16,
+    keyspace: KeyspaceId,
+    key: &str,
+    element: Option<&str>,
+) -> Option<Row> {
     let (partition, sort) = split_row(key);
     let partition = partition.as_bytes();
     if keyspaces::numbered(keyspace)?.2 == ValueType::Map {
@@ -214,7 +218,7 @@ pub fn row_in(shards: u16, keyspace: KeyspaceId, key: &str, element: Option<&str
 
 /// The keyspace and bare key of a record's `KEYSPACE/KEY`.
 #[must_use]
-pub fn split_key(key: &str) -> (KeyspaceId, &str) {
+pub(crate) fn split_key(key: &str) -> (KeyspaceId, &str) {
     let (space, name) = workload::split_key(key);
     let place = keyspaces::ALL
         .iter()
@@ -253,7 +257,7 @@ pub(crate) fn next(
 
 /// Formats a request ID as it appears in histories.
 #[must_use]
-pub fn id_text(id: RequestId) -> String {
+pub(crate) fn id_text(id: RequestId) -> String {
     format!("{}-{}-{}", id.session, id.seq, id.issued.0)
 }
 

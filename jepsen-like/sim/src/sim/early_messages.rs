@@ -20,12 +20,13 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::configuration::FORMAT_3;
+use hansa_consistency::effect::Effect;
 use hansa_consistency::key::Row;
 use hansa_consistency::layout;
-use hansa_consistency::message::{Transfer, Vote};
+use hansa_consistency::message::{Envelope, Message, Transfer, Vote};
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Replica;
-use hansa_consistency::unstable::{Answer, Effect, Envelope, Message, Refusal, Reply};
+use hansa_consistency::request::{Answer, Refusal, Reply};
 use hansa_consistency::version::Ballot;
 
 use super::disk::Disk;

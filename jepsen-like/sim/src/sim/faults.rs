@@ -18,18 +18,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Envelope, Reason, Refusal};
+use hansa_consistency::message::Envelope;
+use hansa_consistency::request::{Applied, Reason, Refusal};
 use hansa_jepsen_check::nemesis::{
     Action, Clock, Data, Disk, Layout, Nemesis, NodeIndex, Planned, Refused, Situation, Wire,
 };
 
 use super::node::Node;
 use super::world::{CLIENT_US, Scheduled, World};
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::stranded;
 
 /// The start time of a plan, in microseconds of run time. All nodes are up by then.
 pub const PLAN_BEGINS_US: u64 = 1_000_000;

@@ -12,28 +12,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::effect::Note;
+use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader, Write};
 use hansa_consistency::record::Record as Stored;
-use hansa_consistency::unstable::Effect;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
 use hansa_jepsen_check::history::{History, Record};
 
 use super::clients::is_written_by;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::forgotten_by;
-
 /// The number of leading hexadecimal digits in a register's version that hold its strong version.
 const STRONG_DIGITS: usize = 8;
-
-/// Returns the registers whose tombstones a step collects, with their strong versions. `disk` must not include the step's writes yet.
-pub(crate) fn collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, u32)> {
-    strong_versions(&stamps_collected_by(effects, disk))
-}
 
 /// Reduces the stamps of tombstones to their strong versions.
 pub(super) fn strong_versions(tombstones: &[(Row, Stamp)]) -> Vec<(Row, u32)> {
@@ -43,7 +33,7 @@ pub(super) fn strong_versions(tombstones: &[(Row, Stamp)]) -> Vec<(Row, u32)> {
     versions.collect()
 }
 
-/// Like [`collected_by`], with the whole stamp of each tombstone.
+/// Returns the registers whose tombstones a step collects, with their stamps. `disk` must not include the step's writes yet.
 pub(super) fn stamps_collected_by(effects: &[Effect], disk: &dyn Reader) -> Vec<(Row, Stamp)> {
     if !effects
         .iter()

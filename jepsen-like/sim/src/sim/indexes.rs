@@ -40,9 +40,10 @@ mod setup;
 use std::collections::BTreeMap;
 
 use hansa_consistency::configuration::{Change, Proposal};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::replica::BackgroundTask;
-use hansa_consistency::unstable::{Event, Refusal, Reply};
+use hansa_consistency::request::{Refusal, Reply};
+use hansa_consistency::task::BackgroundTask;
 use hansa_jepsen_check::random::Random;
 
 use self::catalog::Catalog;

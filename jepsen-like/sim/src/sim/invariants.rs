@@ -17,11 +17,11 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encoder;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{NodeId, Row, ShardId};
+use hansa_consistency::message::{Delegated, Envelope, Message};
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Delegated, Envelope, Message};
 use hansa_consistency::version::{Ballot, Origin, Seq};
 
 use super::transactions::Ledger;

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, RegionId, ShardId};
-use hansa_consistency::message::{Need, Transfer};
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::{Message, Need, Transfer};
 use hansa_jepsen_check::nemesis::{Wire, Wiring};
 use hansa_jepsen_check::network::{round_trip, state_for};
 use hansa_jepsen_check::random::Random;

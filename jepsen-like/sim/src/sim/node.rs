@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::limits::CLOCK_RESERVE_MS;
@@ -17,7 +18,6 @@ use hansa_consistency::replica::{
     BatchSizes, Config, Opened, Replica, Retention, Standing, next_start, outliving,
 };
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::Event;
 use hansa_consistency::value::State;
 use hansa_consistency::version::Stamp;
 use hansa_jepsen_check::nemesis::{Clock, Disk as DiskFault};
@@ -29,10 +29,6 @@ use super::early_messages::EarlyMessages;
 use super::predictions::Predictions;
 use super::replies::StepOutput;
 use super::transactions::listed_indexes;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::Said;
 
 /// Wall time at the start of a run, milliseconds since 1970.
 pub const EPOCH_MS: u64 = 1_800_000_000_000;

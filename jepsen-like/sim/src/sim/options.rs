@@ -11,8 +11,7 @@ mod coverage;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_jepsen_check::random::Random;
 
 pub use self::coverage::Coverage;

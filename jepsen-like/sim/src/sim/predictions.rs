@@ -12,11 +12,13 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Now;
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Order};
 use hansa_consistency::layout;
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::{Damaged, Family, Prefetched, Prefetcher, Reader, ScanRange, Write};
 use hansa_consistency::replica::Replica;
-use hansa_consistency::unstable::{Effect, Envelope, Event, Message};
 
 use self::listings::Listings;
 use super::disk::Disk;

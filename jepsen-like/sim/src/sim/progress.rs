@@ -1,4 +1,4 @@
-//! The property `progress`: a feature works whenever its [rule](hansa_consistency::unstable::availability) holds.
+//! The property `progress`: a feature works whenever its [rule](hansa_consistency::availability) holds.
 //!
 //! The monitor sees every request that reaches a node, and assigns it to a *cell*: a feature, the client's region, and a shard or keyspace.
 //! A cell *stalls* if clients keep trying for 15 seconds without a success, although the rule of each attempt has held since it was sent.
@@ -24,10 +24,11 @@ mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{Event, Reason, Refusal, Reply};
+use hansa_consistency::request::{Reason, Refusal, Reply};
+use hansa_consistency::transaction::Call;
 
 use self::attempt::{Attempt, Cell};
 pub use self::expected::fixed_failures;

@@ -3,8 +3,8 @@
 
 mod astray;
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Event;
 use hansa_consistency::version::ShardEpoch;
 use hansa_jepsen_check::history::{Datum, Op, Record, Status};
 use hansa_jepsen_check::nemesis::{Action, Clock, Data, Wire};

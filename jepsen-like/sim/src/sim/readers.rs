@@ -66,7 +66,7 @@ use hansa_consistency::changes::{ChangesError, Cursor, Kind, Page, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::replica::{Resolved, Status};
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::value::State;
 use hansa_consistency::version::STAMP_BYTES;
 use hansa_jepsen_check::random::Random;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Command, Event, Reason, Refusal, Reply};
+use hansa_consistency::request::{Applied, Command, Reason, Refusal, Reply};
 
 use super::node::Node;
 

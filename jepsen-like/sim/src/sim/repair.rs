@@ -7,10 +7,10 @@ pub mod differences;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::Event;
 
 use super::world::World;
 

@@ -27,14 +27,16 @@ mod writes;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId, Row, ShardId};
 use hansa_consistency::layout;
+use hansa_consistency::message::Message;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::record::Change;
 use hansa_consistency::replica::Replica;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Effect, Event, Message, Reason, Refusal, Reply, Request};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Tag};
 

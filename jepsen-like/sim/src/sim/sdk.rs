@@ -16,8 +16,8 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 use hansa_consistency::record::RequestId;
+use hansa_consistency::request::{Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Reason, Refusal, Reply, Request};
 
 use super::node::Node;
 

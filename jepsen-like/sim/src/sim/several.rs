@@ -10,19 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyRange, Order, Row, ShardId};
-use hansa_consistency::request::{Found, Level, ScannedRow};
+use hansa_consistency::request::{
+    Answer, Command, Found, Level, Refusal, Reply, Request, Scan, ScannedRow,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Refusal, Reply, Request, Scan};
 use hansa_jepsen_check::history::range::ScanRange;
 use hansa_jepsen_check::history::{Datum, Held, Op, ROW_TWICE, Record};
 use hansa_jepsen_check::workload::{keyspaces, split_row};
 
 use super::clients::{self, REGISTERS, SHARDS, split_key};
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::Step;
 
 /// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
 #[doc(hidden)]

@@ -14,12 +14,12 @@ mod rows;
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::effect::Effect;
 use hansa_consistency::key::{NodeId, ShardId, is_index_entry};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::Replica;
 use hansa_consistency::replica::inspection::{self, SummaryAudit};
-use hansa_consistency::unstable::Effect;
 
 use self::positions::PositionDigests;
 use self::rows::RowDigests;

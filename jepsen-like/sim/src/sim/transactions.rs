@@ -50,8 +50,8 @@ mod workload;
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::{NodeId, Row};
-use hansa_consistency::unstable::transaction::{Abandoned, Call, Committed, Failed, Observed};
-use hansa_consistency::unstable::{Refusal, Reply, Request};
+use hansa_consistency::request::{Refusal, Reply, Request};
+use hansa_consistency::transaction::{Abandoned, Call, Committed, Failed, Observed};
 use hansa_jepsen_check::random::Random;
 
 use self::clients::{Client, ClientRequest};

@@ -5,8 +5,9 @@ use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::ShardId;
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
-use hansa_consistency::replica::{ChangeLevel, Obstacle};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::replica::Obstacle;
+use hansa_consistency::request::ChangeLevel;
+use hansa_consistency::request::Reason;
 
 use super::node::Node;
 use super::world::World;

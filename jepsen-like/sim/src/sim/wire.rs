@@ -51,9 +51,8 @@ use std::sync::Arc;
 
 use hansa_consistency::configuration::Chain;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Vote;
+use hansa_consistency::message::{Envelope, Message, Vote};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Envelope, Message};
 use hansa_consistency::version::Ballot;
 use hansa_jepsen_check::nemesis::Data;
 

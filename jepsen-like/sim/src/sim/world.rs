@@ -25,12 +25,12 @@ use std::time::Duration;
 
 use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::Note;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
-use hansa_consistency::message::Run;
+use hansa_consistency::message::{Envelope, Message, Run};
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::Applied;
+use hansa_consistency::request::{Applied, Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Envelope, Event, Message, Refusal, Reply, Request};
 use hansa_jepsen_check::history::{History, Record, Status};
 use hansa_jepsen_check::nemesis::{Layout, Wire};
 use hansa_jepsen_check::random::Random;
@@ -59,10 +59,6 @@ use super::sizes::Sizes;
 use super::summaries::Summaries;
 use super::transactions::{self, BarrierMonitor, Transactions};
 use super::wire::Observer;
-
-#[doc(hidden)]
-#[allow(deprecated, reason = "a released path")]
-pub use crate::legacy::Todo;
 
 mod answers;
 mod cancelling;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::Capability;
-use hansa_node::unstable::endpoint::Query;
+use hansa_consistency::capability::Capability;
+use hansa_node::endpoint::Query;
 use hansa_proto::v1::{Level, ScanRequest};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;

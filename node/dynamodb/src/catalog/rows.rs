@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_node::unstable::endpoint::{Address, Query};
+use hansa_node::endpoint::{Address, Query};
 use hansa_proto::v1::{self, Level};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -4,12 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::FutureExt as _;
-use hansa_consistency::unstable::transaction::Observed;
+use hansa_consistency::transaction::Observed;
+use hansa_node::endpoint::{Endpoint, LocalNode};
 use hansa_node::server::{self, Listeners};
-use hansa_node::settings::TopologySettings;
+use hansa_node::settings::{Settings, TopologySettings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
-use hansa_node::unstable::endpoint::{Endpoint, LocalNode};
 use hansa_proto::v1::Level;
 use tokio::time::{sleep, timeout};
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use hansa_node::unstable::endpoint::Address;
+use hansa_node::endpoint::Address;
 use serde::{Deserialize, Serialize};
 
 use self::reader::Key;

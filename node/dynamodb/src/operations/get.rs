@@ -1,8 +1,8 @@
 //! `GetItem`, and the parts of it that batches and transactions share.
 
 use bytes::Bytes;
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::Address;
+use hansa_node::access::Verb;
+use hansa_node::endpoint::Address;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

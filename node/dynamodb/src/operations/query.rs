@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::Query;
+use hansa_node::access::Verb;
+use hansa_node::endpoint::Query;
 use hansa_proto::v1;
 
 use self::key_condition::KeyCondition;

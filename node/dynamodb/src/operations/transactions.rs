@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use hansa_consistency::unstable::transaction::{Observed, Verdict};
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::{Access, Address, Admitted};
+use hansa_consistency::transaction::{Observed, Verdict};
+use hansa_node::access::Verb;
+use hansa_node::endpoint::{Access, Address, Admitted};
 use hansa_proto::v1::{Level, ReplyHeader};
 use serde::{Deserialize, Serialize};
 

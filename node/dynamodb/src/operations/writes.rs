@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::Admitted;
+use hansa_node::access::Verb;
+use hansa_node::endpoint::Admitted;
 use hansa_proto::v1::Level;
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, Read as _, Write};
 
 use flate2::bufread::MultiGzDecoder;
-use hansa_node::unstable::endpoint::Rejection;
+use hansa_node::endpoint::Rejection;
 use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 use tokio::task::block_in_place;

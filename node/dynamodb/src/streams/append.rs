@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::Access;
+use hansa_consistency::transaction::{Observed, Write};
+use hansa_node::endpoint::Access;
 
 use super::order::{Candidates, Found, Mutant};
 use super::rows::{

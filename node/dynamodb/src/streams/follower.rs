@@ -9,9 +9,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_node::unstable::endpoint::{FailureKind, InternalPage, LocalNode};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::Observed;
+use hansa_node::endpoint::{FailureKind, InternalPage, LocalNode};
 use hansa_proto::v1::ChangesRequest;
 use hansa_proto::v1::changes_request::From;
 use tokio::time::{Instant, sleep, sleep_until};

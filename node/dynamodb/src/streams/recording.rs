@@ -6,8 +6,8 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{Access, Address, LocalNode};
+use hansa_consistency::transaction::{Observed, Write};
+use hansa_node::endpoint::{Access, Address, LocalNode};
 
 use super::rows::{
     Header, ItemId, Link, ROWS_LAST, RecordId, RegionalWrite, StreamId, decode_row, encode,

@@ -16,7 +16,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
-use hansa_node::unstable::endpoint::{Address, MERGED_ROW_PREFIX};
+use hansa_node::endpoint::{Address, MERGED_ROW_PREFIX};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

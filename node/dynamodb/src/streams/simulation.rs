@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_node::unstable::endpoint::Access;
+use hansa_consistency::transaction::Observed;
+use hansa_node::endpoint::Access;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::{LocalSet, spawn_local};

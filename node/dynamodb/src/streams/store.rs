@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::transaction::{Observed, TransactionNumber, Verdict};
+use hansa_consistency::transaction::{Observed, TransactionNumber, Verdict};
 use hansa_consistency::version;
-use hansa_node::unstable::endpoint::{Access, LocalNode};
+use hansa_node::endpoint::{Access, LocalNode};
 use hansa_proto::v1::Level;
 
 use super::append::{Evaluate, Store};

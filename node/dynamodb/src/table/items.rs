@@ -2,8 +2,8 @@
 
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use bytes::Bytes;
-use hansa_consistency::unstable::index::MATCH_BYTES_MAX;
-use hansa_node::unstable::endpoint::Address;
+use hansa_consistency::index::MATCH_BYTES_MAX;
+use hansa_node::endpoint::Address;
 
 use super::{Index, KeyAttribute, KeySchema, Table};
 use crate::error::{Error, Result, ensure, invalid, invalid_parameter};

@@ -10,9 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::Verdict;
-use hansa_node::unstable::endpoint::Access;
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::Verdict;
+use hansa_node::endpoint::Access;
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::markers::is_applied;

@@ -8,8 +8,8 @@
 //! Stored format 4 has only the markers of client tokens. They are ordinary rows, and have only the digest.
 
 use bytes::Bytes;
-use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{Address, LocalNode};
+use hansa_consistency::transaction::{Observed, Write};
+use hansa_node::endpoint::{Address, LocalNode};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result, ensure};

@@ -6,9 +6,9 @@ use std::iter::once;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{Access, Failure};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Observed, Write};
+use hansa_node::endpoint::{Access, Failure};
 use hansa_proto::v1::ReplyHeader;
 
 use super::markers::Claimant;

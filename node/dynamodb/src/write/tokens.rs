@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
-use hansa_consistency::unstable::Capability;
-use hansa_consistency::unstable::transaction::{Observed, Verdict, Write};
-use hansa_node::unstable::endpoint::{Access, Address, LocalNode};
+use hansa_consistency::capability::Capability;
+use hansa_consistency::transaction::{Observed, Verdict, Write};
+use hansa_node::endpoint::{Access, Address, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::markers::{self, Claimant, is_applied};

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::{Observed, Write};
-use hansa_node::unstable::endpoint::{Access, Address, Failure, LocalNode};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Observed, Write};
+use hansa_node::endpoint::{Access, Address, Failure, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::{Change, Effect, Images, Mutation, Token, Writers};

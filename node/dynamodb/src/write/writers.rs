@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::unstable::Capability;
-use hansa_node::unstable::endpoint::Address;
+use hansa_consistency::capability::Capability;
+use hansa_node::endpoint::Address;
 use hansa_proto::v1::ReplyHeader;
 use tokio::time::Instant;
 

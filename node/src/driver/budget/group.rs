@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hansa_consistency::key::Row;
-use hansa_consistency::unstable::Command;
-use hansa_consistency::unstable::transaction::IntentStep;
+use hansa_consistency::request::Command;
+use hansa_consistency::transaction::IntentStep;
 
 use super::{Budget, BudgetPart, Charge, Holder};
 use crate::driver::caller::Caller;

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hansa_consistency::port::Write;
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 
 use super::{AppliedGroup, PipelineShared, file_failure, needs_file, store_failure};
 use crate::driver::GroupStats;

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
+use hansa_consistency::event::Event;
+use hansa_consistency::message::Envelope;
 use hansa_consistency::port::Family;
-use hansa_consistency::unstable::{Envelope, Event};
 
 use super::{AppliedGroup, PipelineShared, file_failure, needs_file};
 use crate::driver::group::Output;

@@ -20,9 +20,9 @@
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row, ShardId, partition_prefix};
-use hansa_consistency::replica::BackgroundTask;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Envelope, Message, Request};
+use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::task::BackgroundTask;
 
 use super::Work;
 use crate::driver::Caller;

@@ -4,7 +4,7 @@
 use std::sync::mpsc;
 use std::thread::ThreadId;
 
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::Message;
 
 use super::peers::{PEER, from_peer};
 use super::*;

@@ -2,11 +2,10 @@
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::message::{Append, Run};
+use hansa_consistency::message::{Append, Message, Run};
 use hansa_consistency::record::{Change, Entry, RequestId};
 use hansa_consistency::replica::Standing;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::Message;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 

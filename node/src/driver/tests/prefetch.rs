@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Waker};
 
 use hansa_consistency::key::{KeyRange, Order};
-use hansa_consistency::message::Vote;
+use hansa_consistency::message::{Message, Vote};
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::{Message, Scan};
+use hansa_consistency::request::Scan;
 use hansa_consistency::version::{Ballot, ShardEpoch};
 
 use super::peers::{PEER, from_peer, pair, pushed};

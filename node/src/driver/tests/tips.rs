@@ -3,7 +3,7 @@
 use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::port::Reader;
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::ChangeLevel;
 
 use super::*;
 

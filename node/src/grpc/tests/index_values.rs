@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::index::owner_range;
 use hansa_consistency::key::{Row, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::owner_range;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 use serde_json::{Value, json};
 
 use super::indexes::call;

@@ -1,7 +1,7 @@
 //! Tests the service of the peer port, on which a node accepts *links*: the streams that carry messages from other nodes.
 
 use hansa_consistency::key::{KeyspaceId, ShardId};
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::Message;
 use hansa_consistency::version::Origin;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, peer_frame::Body};

@@ -181,8 +181,8 @@ async fn read_whose_result_does_not_fit_waits_and_runs_again() {
 
 #[tokio::test]
 async fn many_reads_of_one_call_take_turns_within_the_budget() {
+    use hansa_consistency::request::Command::Get;
     use hansa_consistency::request::Level::Eventual;
-    use hansa_consistency::unstable::Command::Get;
 
     let (node, written) = (run(ALONE).await, large_put());
     node.kv().await.put(written.clone()).await.unwrap();

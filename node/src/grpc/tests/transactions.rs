@@ -4,10 +4,10 @@ use futures_util::future::join_all;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::record::RequestId;
 use hansa_consistency::request::Level::Strong;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Answer, Command, Request};
+use hansa_consistency::transaction::{
     IntentAnswer, IntentStep, Owner, Prepare, Priority, TransactionId, TransactionTag,
 };
-use hansa_consistency::unstable::{Answer, Command, Request};
 use prost::Message as _;
 use serde_json::{Value, json};
 

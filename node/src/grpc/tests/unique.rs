@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::index::owner_range;
 use hansa_consistency::key::{Row, ShardId};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
-use hansa_consistency::unstable::index::owner_range;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 use hansa_proto::v1::admin_client::AdminClient;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use hansa_consistency::clock::TimeStatus;
 use hansa_consistency::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS};
-use hansa_consistency::unstable::TimeStatus;
 
 use crate::health::{readable_difference, readable_duration};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::limits::{CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS};
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::access::Principal;

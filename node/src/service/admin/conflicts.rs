@@ -15,7 +15,7 @@ use hansa_consistency::conflict::{Conflict, Decider};
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::version::{Stamp, Tag};
 use hansa_proto::v1;
 

@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Answer, Command, Request};
+use hansa_consistency::request::{Answer, Command, Level, Request};
 use hansa_proto::v1;
 
 use crate::access::Principal;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::service::Service;

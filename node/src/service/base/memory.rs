@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::unstable::{self, Request};
+use hansa_consistency::request::{Reply, Request};
 
 use crate::driver::{Budget, BudgetPart, Caller, Holder, RequestMemory};
 use crate::failure::Failure;
@@ -30,7 +30,7 @@ impl Service {
     pub(crate) async fn read_within_budget<T>(
         &self,
         request: Request,
-        extract: impl FnOnce(unstable::Reply) -> T,
+        extract: impl FnOnce(Reply) -> T,
     ) -> Result<T, Failure> {
         let memory = self.memory_without_body(Holder::alone(Caller::current()));
         loop {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::quorum::majority;
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::{Applied, Command, Level, Reason};
 use hansa_consistency::topology::{Keyspace, Mixing};
-use hansa_consistency::unstable::{Capability, Command, Reason};
 
 use crate::driver::plain;
 use crate::failure::Failure;

@@ -6,8 +6,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::{Capability, Reason};
+use hansa_consistency::request::Reason;
 use tokio::time::timeout;
 
 use crate::failure::Failure;

@@ -1,11 +1,11 @@
 //! Describes a linked keyspace from the topology and the restore records.
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::sites::{
     HubKeyspace, KeyspaceOrigin, RestoreRecord, combined, id_after_restore,
 };
-use hansa_consistency::unstable::Capability;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::service::Service;

@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
 use hansa_consistency::sites::{self, RecordHost};
-use hansa_consistency::unstable::{Answer, Command, Reason};
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Answer, Command, Level};
 use hansa_consistency::sites::{
     HubHost, HubKeyspace, HubVersion, Placement, RecordHost, SiteStatus, UploadRecord,
     UploadRequest, apply_page,
 };
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Capability, Command};
 use hansa_consistency::value::State;
 use hansa_proto::v1;
 

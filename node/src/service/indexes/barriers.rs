@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hansa_consistency::index::{BarrierGoal, BarrierReport, IndexId, awaited_nodes};
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::topology::Mixing;
-use hansa_consistency::unstable::index::{BarrierGoal, BarrierReport, IndexId, awaited_nodes};
 use hansa_proto::v1;
 use tokio::time::timeout;
 

@@ -14,11 +14,11 @@ use std::iter::once;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::Configuration;
-use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::index::{
+use hansa_consistency::index::{
     CLUSTER_INDEXES_MAX, FieldKind, Index, IndexField, IndexId, ROW_INDEXES_MAX, Source,
 };
+use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::topology::ValueType;
 use hansa_proto::v1;
 use serde::{Deserialize, Serialize};
 

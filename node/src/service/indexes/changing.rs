@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Change;
-use hansa_consistency::unstable::Capability;
 
 use super::Catalog;
 use crate::failure::Failure;

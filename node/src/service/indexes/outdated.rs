@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hansa_consistency::replica::{PeerStatus, Standing, Status};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;

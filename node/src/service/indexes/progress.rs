@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::index::{IndexId, IndexProgress};
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::{IndexId, IndexProgress};
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
 

@@ -33,11 +33,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
-use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
+use hansa_consistency::transaction::Call;
 use tokio::time::Instant;
 
 use self::check::{Check, Wait};

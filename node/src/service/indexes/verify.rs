@@ -11,9 +11,9 @@ pub(super) mod values;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use hansa_consistency::index::IndexId;
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::IndexId;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::time::{Instant, timeout_at};

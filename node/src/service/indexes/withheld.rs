@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, OnceLock};
 
-use hansa_consistency::unstable::index::{Index, IndexId, IndexProgress};
+use hansa_consistency::index::{Index, IndexId, IndexProgress};
 
 use super::AppliedCatalog;
 use super::catalog::{Definition, with_parts};

@@ -23,8 +23,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Reason, Request};
+use hansa_consistency::request::{Command, Level, Reason, Request};
 use hansa_proto::batch::{item_session, single_request};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body as RequestBody;

@@ -4,9 +4,8 @@
 use bytes::Bytes;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
 use hansa_consistency::register::{Alteration, Bundle, Expect};
-use hansa_consistency::request::{Found, Level, ScannedRow};
+use hansa_consistency::request::{Command, Found, Level, ScannedRow};
 use hansa_consistency::topology::{Mixing, ValueType};
-use hansa_consistency::unstable::Command;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;
 use hansa_proto::v1::atomic_condition::Expect as WireExpect;

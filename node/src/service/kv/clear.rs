@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{Row, sort_prefix};
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::clear::Clear;
+use hansa_consistency::request::{Applied, Command, Level};
 use hansa_consistency::session::SessionToken;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::clear::Clear;
-use hansa_consistency::unstable::{Capability, Command};
 use hansa_proto::v1;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 

@@ -1,7 +1,7 @@
 //! Validates a write of one row, and converts it to a command for the core. Values are moved out of the request.
 
 use hansa_consistency::register::Expect;
-use hansa_consistency::unstable::Command;
+use hansa_consistency::request::Command;
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
 use hansa_proto::v1::update_request::Change;

@@ -1,7 +1,7 @@
 //! Applies a keyspace's default consistency level to requests that do not specify a level.
 
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 
 use crate::failure::Failure;

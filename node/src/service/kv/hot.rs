@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use hansa_backup::tables::CATALOG;
 use hansa_consistency::key::RowParts;
-use hansa_consistency::unstable::Command;
+use hansa_consistency::request::Command;
 use hansa_proto::v1;
 
 use crate::limits::{HOT_KEYS_COUNTED, HOT_KEYS_SAMPLE, HOT_KEYS_SHOWN, HOT_KEYS_WINDOW};

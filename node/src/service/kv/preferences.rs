@@ -16,8 +16,7 @@ use hansa_consistency::configuration::{Moves, Placement};
 use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::quorum::Voters;
 use hansa_consistency::replica::Status;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Reason, Reply};
+use hansa_consistency::request::{Command, Level, Reason, Reply};
 use hansa_proto::v1;
 use tokio::time::{Instant, sleep};
 

@@ -1,6 +1,6 @@
 //! The handler of `Kv.Touch`, which extends the expiry of a register.
 
-use hansa_consistency::unstable::Command;
+use hansa_consistency::request::Command;
 use hansa_proto::v1;
 
 use super::{Lifetime, TransportTimeout};

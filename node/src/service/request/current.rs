@@ -14,7 +14,7 @@ use bytes::Bytes;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::register::fence::{fence_of, is_current};
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;

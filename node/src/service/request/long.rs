@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as RequestBody;

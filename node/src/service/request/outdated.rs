@@ -1,7 +1,6 @@
 //! Keeps a node with an outdated topology from reporting that a keyspace does not exist. Clients treat that error as permanent.
 
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::{Applied, Reason};
 
 use crate::failure::Failure;
 use crate::service::Service;

@@ -1,7 +1,7 @@
 //! Keeps the levels `strong` and `regional` apart. The core and the handlers treat both as one level, and use the keyspace's quorum.
 
 use hansa_consistency::key::{KeyspaceId, RegionId};
-use hansa_consistency::unstable::{Reason, Refusal};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_proto::v1;
 use hansa_proto::v1::pipe_request::Body;
 

@@ -8,8 +8,8 @@
 
 use hansa_consistency::changes::{Cursor, CursorError};
 use hansa_consistency::key::{ClusterId, KeyspaceId};
+use hansa_consistency::request::Reason;
 use hansa_consistency::session::TokenError;
-use hansa_consistency::unstable::Reason;
 
 use super::{restored_time, stopped_restore_advice};
 use crate::failure::Failure;

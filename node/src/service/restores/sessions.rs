@@ -9,8 +9,8 @@
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{ClusterId, KeyspaceId};
+use hansa_consistency::request::{Reason, Refusal};
 use hansa_consistency::session::{Context, SessionToken, TokenError};
-use hansa_consistency::unstable::{Reason, Refusal};
 
 use super::restored_time;
 use crate::failure::Failure;

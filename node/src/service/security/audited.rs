@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use hansa_consistency::key::{KeyspaceId, NodeId};
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::{Applied, Reason};
 use hansa_proto::v1;
 use tokio::time::sleep;
 

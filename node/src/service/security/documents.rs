@@ -9,8 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command, Reason};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::driver::plain;

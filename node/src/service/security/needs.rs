@@ -3,7 +3,7 @@
 //! which needs only one permitted item here, because `kv/batch_write/permissions.rs` checks each item.
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
+use hansa_consistency::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::batch::ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::atomic_change::Change;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Capability, Reason};
+use hansa_consistency::request::{Level, Reason};
 use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 

@@ -39,8 +39,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_proto::v1;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -51,8 +50,7 @@ use crate::driver::plain;
 use crate::failure::Failure;
 use crate::lock::lock;
 use crate::service::Service;
-use crate::settings::HubSettings;
-use crate::unstable::Settings;
+use crate::settings::{HubSettings, Settings};
 
 /// The time limit for the link's reads and writes at the site itself.
 const LOCAL_WITHIN: Duration = Duration::from_secs(30);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::request::Reason;
 use hansa_consistency::sites::{self, Content, Description, Fault, KeyspaceOrigin};
-use hansa_consistency::unstable::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::site_row;
 

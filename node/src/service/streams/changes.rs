@@ -38,9 +38,8 @@ use hansa_consistency::changes::{ChangesError, Cursor, Filter, Kind, Page, RowCh
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Command, Found, Level, Reason, Refusal};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -28,12 +28,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Scan};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Answer, Capability, Command, Reason, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::consumers_request::Action;
 

@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use hansa_consistency::configuration::{Change, Configuration};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::{Level, Reason};
 use hansa_proto::v1;
 
 use crate::access::Principal;

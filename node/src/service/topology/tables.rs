@@ -8,8 +8,7 @@ use bytes::Bytes;
 use hansa_backup::tables::{CATALOG, TABLE, Table};
 use hansa_consistency::key::{KeyspaceId, prefix_end, sort_prefix};
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, SCAN_ROWS_MAX};
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::{Answer, Command, Scan};
+use hansa_consistency::request::{Answer, Command, Found, Level, Scan};
 
 use crate::driver::plain;
 use crate::failure::Failure;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 
 use crate::driver::{Caller, Shares};
 use crate::failure::Failure;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::unstable::transaction::{self, Abandoned, Host, IntentStep, Recovered};
-use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Command, Reason, Refusal, Reply, Request};
+use hansa_consistency::transaction::{self, Abandoned, Host, IntentStep, Recovered};
 use tokio::time::Instant;
 
 use crate::driver::{Caller, GroupMemory};

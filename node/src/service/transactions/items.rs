@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Capability;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::transaction::{
     Call, Committed, Condition, FunctionRun, Item, ItemChange, Observed, TRANSACTION_BYTES_MAX,
     TRANSACTION_ITEMS_MAX, Verdict, Written, evaluate,
 };

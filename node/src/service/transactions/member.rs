@@ -5,11 +5,10 @@ use std::sync::{Arc, Mutex, Weak};
 
 use futures_util::future::try_join_all;
 use hansa_consistency::key::Row;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Applied, Reason, Refusal};
+use hansa_consistency::transaction::{
     Call, Committed, Failed, Member, Observed, TransactionId, Verdict,
 };
-use hansa_consistency::unstable::{Reason, Refusal};
 use hansa_proto::v1;
 use tokio::sync::oneshot;
 

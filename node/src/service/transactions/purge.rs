@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId};
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::time::{sleep, timeout};

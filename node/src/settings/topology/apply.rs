@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::{MoveRefused, Moves};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Mixing;
-use hansa_consistency::unstable::Capability;
 
 use super::defaults::REGIONAL;
 use super::dropped::Dropped;

@@ -3,7 +3,7 @@
 //! [`KEYSPACES_MAX`] limits the keyspaces that have data. [`KEYSPACE_NUMBERS_MAX`] limits the keyspaces that a cluster creates over its
 //! lifetime, because a purged keyspace keeps its number (`dropped.rs`).
 
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 
 use crate::format::upgrade_needed_for;
 use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};

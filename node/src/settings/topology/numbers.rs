@@ -15,10 +15,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Moves;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::Capability;
 use serde::{Deserialize, Serialize};
 
 use super::defaults::StatedByName;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::Envelope;
+use hansa_consistency::message::Envelope;
 use hansa_proto::{FILE_DESCRIPTOR_SET, v1};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage as _, Value};

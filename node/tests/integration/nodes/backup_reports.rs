@@ -8,9 +8,9 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hansa_backup::tables::CATALOG;
+use hansa_node::endpoint::{self, Claim, Endpoint, EndpointBody, LocalNode, Tables};
 use hansa_node::server::Listeners;
 use hansa_node::store::Engine;
-use hansa_node::unstable::endpoint::{self, Claim, Endpoint, EndpointBody, LocalNode, Tables};
 use hansa_proto::v1::{ReadLogRequest, StatusRequest};
 
 use crate::nodes::support::{Client, KEYSPACE, Running, settings, until};

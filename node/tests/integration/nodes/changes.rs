@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::{self, Level, TopologyRequest};
 use tokio::task::JoinHandle;

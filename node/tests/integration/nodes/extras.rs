@@ -1,7 +1,7 @@
 //! The test helpers for nodes and clients that the `end_to_end` target does not need. `support.rs` has the shared helpers.
 
 use hansa_node::server::Listeners;
-use hansa_node::unstable::Settings;
+use hansa_node::settings::Settings;
 use hansa_proto::v1::{self, Level, StatusRequest};
 use tonic::Status;
 

@@ -1,8 +1,8 @@
 //! Tests of a node whose cluster has created more keyspaces than can exist at the same time.
 
 use hansa_node::limits::KEYSPACES_MAX;
+use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::{self, ApplyTopologyRequest, Level};
 
 use crate::nodes::membership::{apply, until_metric};

@@ -4,8 +4,8 @@
 //! The last tests cover the topology changes that applications make with `ChangeKeyspaces`.
 
 use hansa_node::access::Token;
+use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::security_client::SecurityClient;
 use hansa_proto::v1::{self, ApplyTopologyRequest, Level, StatusRequest, TopologyRequest};

@@ -1,9 +1,8 @@
 //! Tests of a node that loses its disk after the cluster has outgrown the node's topology file.
 
 use hansa_node::server::Listeners;
-use hansa_node::settings::NodeSettings;
+use hansa_node::settings::{NodeSettings, Settings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::{Level, Standing, StatusRequest, TopologyRequest};
 
 use super::membership::{apply, setting};

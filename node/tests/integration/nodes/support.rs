@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
+use hansa_node::settings::{
+    KeyspaceSettings, NodeSettings, RegionSettings, Settings, TopologySettings,
+};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;

@@ -1,9 +1,8 @@
 //! Tests of transactions on several nodes.
 
 use hansa_node::json::Messages;
-use hansa_node::settings::Protection;
+use hansa_node::settings::{Protection, Settings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::{self, ApplyTopologyRequest};
 use serde_json::{Value, json};
 use tonic::{Code, Status};

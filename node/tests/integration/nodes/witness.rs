@@ -1,7 +1,7 @@
 //! Tests of the health checks of a witness, which votes but serves no clients.
 
+use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 
 use super::certs::status_of;
 use super::support::{Cluster, until};

@@ -4,9 +4,8 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::TopologySettings;
+use hansa_node::settings::{Settings, TopologySettings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;

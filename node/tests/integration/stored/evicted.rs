@@ -8,9 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use hansa_node::server::{self, Listeners};
-use hansa_node::settings::TopologySettings;
+use hansa_node::settings::{Settings, TopologySettings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
 use hansa_proto::v1::get_reply::Content;

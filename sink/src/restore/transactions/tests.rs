@@ -3,7 +3,7 @@
 use std::env::temp_dir;
 
 use hansa_backup::log::LoggedChange;
-use hansa_consistency::unstable::transaction::{TransactionId, TransactionTag};
+use hansa_consistency::transaction::{TransactionId, TransactionTag};
 
 use super::*;
 use crate::archive::catalog::LostWrites;

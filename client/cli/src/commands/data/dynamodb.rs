@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use hansa_client::{Client, Consistency, Expect};
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 use hansa_dynamodb::admin::{
     CATALOG_KEYSPACE, DEFAULT_KEYSPACE, REGIONAL_KEYSPACE, Settings, settings_key,
 };

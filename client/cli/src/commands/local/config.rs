@@ -15,9 +15,8 @@ use hansa_node::cipher::fresh_secret;
 use hansa_node::configuration::{fetched_file, initial_names};
 use hansa_node::identity::{Identity, IdentityError};
 use hansa_node::settings::{
-    FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, TOPOLOGY_EXAMPLE,
+    FIELDS, Join, KEYS_TYPE, NODE_EXAMPLE, Origin, Partial, Settings, TOPOLOGY_EXAMPLE,
 };
-use hansa_node::unstable::Settings;
 use serde_json::json;
 
 use super::join::Joiner;

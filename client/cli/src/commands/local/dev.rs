@@ -13,10 +13,9 @@ use clap::Args;
 use hansa_client::{Admin, Client};
 use hansa_consistency::limits::HISTORY_BYTES;
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{Console, TopologySpec};
+use hansa_node::settings::{Console, Settings, TopologySpec};
 use hansa_node::store::Engine;
 use hansa_node::telemetry;
-use hansa_node::unstable::Settings;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -12,7 +12,7 @@ use hansa_client::admin::{NodeInfo, TopologyReply};
 use hansa_client::{Admin, Certs, Error, ErrorKind, internal_address};
 use hansa_node::configuration::{fetched_file, is_kept, keep_fetched};
 use hansa_node::limits::JOINING_KEPT_FOR;
-use hansa_node::unstable::Settings;
+use hansa_node::settings::Settings;
 use tokio::task::JoinSet;
 
 use crate::connect::described::described;

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
+use hansa_node::server::probe;
 use hansa_node::settings::Partial;
-use hansa_node::unstable::probe;
 use tokio::time::timeout;
 
 use super::config::sources;

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use hansa_node::configuration::fetched_file;
+use hansa_node::endpoint::StartEndpoint;
 use hansa_node::format::NEXT_VERSION;
 use hansa_node::server::{self, Listeners};
-use hansa_node::settings::{Join, Partial};
-use hansa_node::unstable::Settings;
-use hansa_node::unstable::endpoint::StartEndpoint;
+use hansa_node::settings::{Join, Partial, Settings};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::config::{check_certs, load, sources, wrong};

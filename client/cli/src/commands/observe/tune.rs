@@ -37,7 +37,7 @@ use std::time::Duration;
 use hansa_client::admin::{
     CheckReply, HotKey, KeyspaceInfo, RecentLatencies, StatusReply, TopologyReply,
 };
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 
 use self::advice::KeyspaceUsage;
 use self::args::{TuneArgs, TuneCommand, WhatIf};

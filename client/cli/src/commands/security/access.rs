@@ -26,9 +26,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hansa_client::admin::StatusReply;
 use hansa_client::{Admin, Error, ErrorKind, ServerTime};
-use hansa_node::access::Token;
+use hansa_node::access::{AccessKey, Rules, Token, User};
 use hansa_node::audit::timestamp;
-use hansa_node::unstable::{AccessKey, Rules, User};
 use serde_json::json;
 
 use self::args::{AccessCommand, ChangeArgs};

@@ -9,9 +9,10 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
+use hansa_node::settings::{
+    KeyspaceSettings, NodeSettings, RegionSettings, Settings, TopologySettings,
+};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;

@@ -19,10 +19,9 @@ use crate::codec::Encode;
 use crate::effect::Note;
 use crate::key::{Order, ShardId};
 use crate::layout;
-use crate::message::Prefix;
+use crate::message::{HistoryRequest, HistoryRun, Prefix};
 use crate::port::{Damaged, Family, Prefetched, Prefetcher, ScanRange};
 use crate::record::Entry;
-use crate::unstable::{HistoryRequest, HistoryRun};
 use crate::version::Seq;
 
 use crate::replica::step::Step;

@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, ShardId};
 use crate::layout;
 use crate::port::{Damaged, Family, Reader};
-use crate::unstable::Capability;
 
 use crate::replica::Replica;
 use crate::replica::step::Step;

@@ -18,11 +18,10 @@ use std::time::Duration;
 
 use crate::key::{NodeId, ShardId};
 use crate::limits::{SEAL_ATTEMPT_MS, SEAL_TURN_MS};
-use crate::message::Run;
+use crate::message::{Message, Run};
 use crate::mutants::Mutant;
 use crate::quorum::majority;
 use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
-use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
 use super::rosters::RosterState;

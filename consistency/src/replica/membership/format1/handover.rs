@@ -11,12 +11,11 @@ use crate::effect::Note;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::message::{
-    Fetch, Handover, HandoverRest, Need, Page, Readmit, Rejoin, Remains, Voted, Votes,
+    Fetch, Handover, HandoverRest, Message, Need, Page, Readmit, Rejoin, Remains, Voted, Votes,
 };
 use crate::register::acceptor::Accepted;
 use crate::replica::Replica;
 use crate::replica::step::Step;
-use crate::unstable::Message;
 use crate::version::{Ballot, ShardEpoch};
 
 /// The requesting side.

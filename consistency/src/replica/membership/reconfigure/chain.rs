@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{
     Chain, Change, Configuration, Moves, Proposal, StoreName, deciders, same_places,
@@ -28,11 +29,11 @@ use crate::configuration::{
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, PROPOSED_FOR_MS, STAGE_TURN_MS};
+use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
-use crate::unstable::{Capability, Message};
 use crate::version::Ballot;
 
 use crate::replica::step::Step;

@@ -18,15 +18,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::configuration::{Chain, Configuration, Moves, may_follow, purges, same_places};
 use crate::effect::Note;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
+use crate::message::{Envelope, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::topology::Topology;
-use crate::unstable::{Capability, Envelope, Message};
 
 use crate::replica::Replica;
 use crate::replica::internal_events::InternalEvent;

@@ -33,9 +33,9 @@ use crate::replica::shard::Shard;
 use crate::replica::step::Step;
 use crate::replica::stored::{delete_after, read_meta, read_named};
 use crate::replica::{Replica, Timer};
-use crate::request::Level;
+use crate::request::{Level, Request};
+use crate::task::TaskKind;
 use crate::topology::Topology;
-use crate::unstable::{Request, TaskKind};
 
 /// The column families in which a shard has records, in the order in which they are deleted.
 const FAMILIES: [Family; 3] = [Family::Data, Family::Slot, Family::Log];

@@ -24,6 +24,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::gap::Gap;
@@ -36,7 +37,6 @@ use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
 use crate::replica::summaries::SummaryAudit;
 use crate::replica::{Replica, Standing};
-use crate::unstable::Capability;
 
 /// The stored record of the starts since peers last confirmed the whole store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

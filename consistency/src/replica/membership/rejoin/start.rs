@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::clock::{Clock, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Configuration, Placement};
@@ -42,13 +43,13 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{REPLICA_SILENT_MS, START_ANSWERED_MS};
-use crate::message::Seen;
+use crate::message::{Message, Seen};
 use crate::mutants::{Mutant, Rules};
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
-use crate::request::Level;
+use crate::request::{Level, Request};
+use crate::task::TaskKind;
 use crate::topology::Topology;
-use crate::unstable::{Capability, Message, Request, TaskKind};
 use crate::version::ShardEpoch;
 
 use crate::replica::internal_events::InternalEvent;

@@ -34,14 +34,14 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::configuration::{Chain, Configuration};
+use crate::effect::Effect;
 use crate::eviction::{Eviction, Evictions, Renewed};
 use crate::key::{NodeId, ShardId, prefix_end};
 use crate::layout;
 use crate::limits::PEER_SILENT_MS;
-use crate::message::Heartbeat;
+use crate::message::{Heartbeat, Message};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
-use crate::unstable::{Effect, Message};
 
 use crate::replica::Replica;
 use crate::replica::peer::Peer;

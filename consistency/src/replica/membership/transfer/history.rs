@@ -24,13 +24,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
 use crate::limits::{COPY_BYTES_PER_SECOND, HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
+use crate::message::{History, HistoryPage, HistoryRequest, HistoryRun, Message};
 use crate::mutants::Mutant;
 use crate::replica::Replica;
 use crate::replica::step::Step;
-use crate::unstable::{Capability, History, HistoryPage, HistoryRequest, HistoryRun, Message};
 
 /// The progress of the history copies. After a restart, the node queries the old replicas again, but
 /// requests only the entries that are still missing.

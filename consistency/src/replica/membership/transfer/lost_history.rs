@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::capability::Capability;
 use crate::key::ShardId;
 use crate::layout;
 use crate::mutants::Mutant;
@@ -15,7 +16,6 @@ use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::step::Step;
 use crate::replica::stored::read_named;
-use crate::unstable::Capability;
 
 /// The shards whose history this node has yet to recover.
 #[derive(Debug, Default)]

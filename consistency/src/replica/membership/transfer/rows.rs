@@ -32,11 +32,10 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
 use crate::limits::{TRANSFER_ROW_BYTES, TRANSFER_ROWS_MS};
-use crate::message::{End, Prefix, Snapshot};
+use crate::message::{End, Message, Prefix, Snapshot};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::unstable::Message;
 use crate::version::{Ballot, Origin, Seq};
 
 use crate::replica::Replica;

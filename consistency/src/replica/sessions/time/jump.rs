@@ -12,8 +12,8 @@
 use std::time::Duration;
 
 use super::{JUMP, Offset, Time, at, offset};
+use crate::clock::JumpSchedule;
 use crate::limits::{CLOCK_JUMP_ADOPTED_MS, CLOCKS_HEARD_MS, HEARTBEAT_IDLE_MS};
-use crate::unstable::JumpSchedule;
 
 /// The end of a hold is rounded up to this many milliseconds, so that it rarely has to be stored.
 const HOLD_PRECISION_MS: u64 = 1000;

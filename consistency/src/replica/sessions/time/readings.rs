@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{CONTACT_INTERVAL, Offset, millis, offset};
+use crate::clock::ClockReport;
 use crate::key::NodeId;
 use crate::mutants::{Mutant, Rules};
 use crate::quorum::majority;
 use crate::topology::Topology;
-use crate::unstable::ClockReport;
 
 /// The times in a received heartbeat, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

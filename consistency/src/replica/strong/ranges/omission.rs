@@ -3,9 +3,11 @@
 //! The protocol treats such a row like a row that the replica does not have. Any other tombstone is listed and compared, because it may be
 //! an eventual write that the scan has to absorb.
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::index::IndexQuery;
 use crate::key::Row;
+use crate::message::range::{RangeQuery, RowStatus};
 use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::Record;
@@ -13,8 +15,7 @@ use crate::replica::Replica;
 use crate::replica::dead_runs::{Run, RunFinder, RunKind};
 use crate::replica::listing::Listing;
 use crate::replica::step::Step;
-use crate::unstable::range::{RangeQuery, RowStatus};
-use crate::unstable::{Capability, Scan};
+use crate::request::Scan;
 
 use super::Round;
 use super::report::digest_of;

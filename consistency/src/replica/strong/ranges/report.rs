@@ -14,6 +14,10 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::key::{KeyRange, NodeId, Order, Row, ShardId, key_prefix};
 use crate::layout;
+use crate::message::Message;
+use crate::message::range::{
+    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
+};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
@@ -22,10 +26,6 @@ use crate::replica::Replica;
 use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::step::{Step, damaged};
-use crate::unstable::Message;
-use crate::unstable::range::{
-    Omission, RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
-};
 use crate::version::Ballot;
 
 /// The slots that one report may still read.

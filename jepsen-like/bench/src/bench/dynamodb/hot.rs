@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures_util::future::try_join_all;
 use hansa_jepsen_cluster::cluster::Spec;
-use hansa_jepsen_cluster::unstable::dynamodb::Connection;
+use hansa_jepsen_cluster::dynamodb::Connection;
 use serde::Serialize;
 use serde_json::json;
 

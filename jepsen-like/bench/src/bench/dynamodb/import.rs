@@ -8,8 +8,8 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use hansa_jepsen_cluster::dynamodb::Connection;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
-use hansa_jepsen_cluster::unstable::dynamodb::Connection;
 use serde::Serialize;
 use serde_json::json;
 use tokio::process::Command;

@@ -6,9 +6,9 @@ use anyhow::{Context as _, Result};
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency};
 use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::dynamodb::{Connection, keyspace};
 use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
-use hansa_jepsen_cluster::unstable::dynamodb::{Connection, keyspace};
 use serde::Serialize;
 use serde_json::json;
 

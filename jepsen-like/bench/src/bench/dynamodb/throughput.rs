@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use futures_util::future::try_join_all;
 use hansa_jepsen_cluster::cluster::Ports;
 use hansa_jepsen_cluster::cluster::process::Process;
+use hansa_jepsen_cluster::dynamodb::Connection;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
-use hansa_jepsen_cluster::unstable::dynamodb::Connection;
 use rand::distr::{Alphanumeric, SampleString as _};
 use tokio::process::Command;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hansa_jepsen_cluster::unstable::MEMORY_ABOVE_CACHE_MIB;
+use hansa_jepsen_cluster::MEMORY_ABOVE_CACHE_MIB;
 
 use super::plan::{Database, Part, Plan, Workload};
 use super::results::{CACHED_GET, Results, STRONG_GET, STRONG_PUT};

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use hansa_client::{Client, Consistency};
 use hansa_jepsen_check::nemesis::Action;
-use hansa_jepsen_cluster::unstable::dynamodb::keyspace;
+use hansa_jepsen_cluster::dynamodb::keyspace;
 use serde::Serialize;
 use tokio::time::{sleep, timeout_at};
 

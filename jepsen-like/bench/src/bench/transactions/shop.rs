@@ -4,8 +4,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use hansa_client::{Client, Consistency, Item};
 use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::dynamodb;
 use hansa_jepsen_cluster::target::Target as _;
-use hansa_jepsen_cluster::unstable::dynamodb;
 
 use crate::bench::turns::{Cluster, PATIENCE};
 

@@ -1,6 +1,6 @@
 //! The cells that are known to fail. Remove an entry together with its fault. The manual lists the causes, so they are written for users.
 
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 
 use super::case::{Case, Condition};
 use crate::features::runner::Subject;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hansa_consistency::unstable::availability::Requirement;
+use hansa_consistency::availability::Requirement;
 
 use super::case::{Case, Conditions};
 use super::expected::{self, EXPECTED};

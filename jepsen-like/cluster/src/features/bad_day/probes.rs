@@ -20,8 +20,8 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::{join_all, try_join_all};
 use hansa_client::{Call, Client, Consistency, IndexSpec, IndexType, Written};
+use hansa_consistency::availability::Feature;
 use hansa_consistency::key::{KeyspaceId, shard_of};
-use hansa_consistency::unstable::availability::Feature;
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tonic::async_trait;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write as _};
 use std::path::Path;
 
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 
 use super::case::Case;
 use super::expected::{self, EXPECTED, Expected};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use futures_util::future::try_join_all;
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::history::{
     CONDITION_FAILED, Datum, Expect, Level, Op, Record, Status, Swap,
 };

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use hansa_client::{Client, Consistency, Error, Key};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::nemesis::Layout;
 use hansa_jepsen_check::random::Random;
 

@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::random::Random;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use hansa_consistency::unstable::availability::{Feature, Reach, ReplicaCount};
+use hansa_consistency::availability::{Feature, Reach, ReplicaCount};
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 
 use super::Op;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{Index, IndexList};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Event;
-use hansa_consistency::unstable::index::{Index, IndexList};
 use hansa_jepsen_check::random::Random;
 
 use super::oracle::{DEFINITIONS, Definition};

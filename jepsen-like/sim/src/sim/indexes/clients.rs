@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Order, Row};
-use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::request::clear::{Clear, Deletion};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::clear::{Clear, Deletion};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::workload::Mix;
 
 use super::history::{Call, Observation, Write};

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row, is_index_entry};
-use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::nemesis::{Action, Data};
 use hansa_jepsen_check::random::Random;
 

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::index::{Index, IndexId, StoredIndex};
 use hansa_consistency::key::{NodeId, Order};
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::{Found, Level, ScannedRow};
-use hansa_consistency::unstable::Request;
-use hansa_consistency::unstable::index::{Index, IndexId, StoredIndex};
+use hansa_consistency::request::{Found, Level, Request, ScannedRow};
 
 use super::oracle::Definition;
 use super::query::Query;

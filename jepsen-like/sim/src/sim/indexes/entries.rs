@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::index::StoredIndex;
 use hansa_consistency::key::{NodeId, Row, is_index_entry};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
-use hansa_consistency::unstable::index::StoredIndex;
 
 use super::oracle::Oracle;
 use crate::sim::disk::Disk;

@@ -13,8 +13,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
-use hansa_consistency::request::Receipt;
-use hansa_consistency::unstable::Reply;
+use hansa_consistency::request::{Receipt, Reply};
 
 use super::Indexes;
 use super::history::Call;

@@ -5,10 +5,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use hansa_consistency::index::{FieldKind, Index, IndexField, IndexId, Source, StoredIndex};
 use hansa_consistency::key::{self, FieldType, KeyspaceId, Row};
-use hansa_consistency::unstable::index::{
-    FieldKind, Index, IndexField, IndexId, Source, StoredIndex,
-};
 use hansa_jepsen_check::random::Random;
 
 pub(super) const REGISTERS: KeyspaceId = KeyspaceId(0);

@@ -3,12 +3,11 @@
 use std::ops::{Bound, RangeBounds as _};
 
 use bytes::Bytes;
+use hansa_consistency::index::{Criteria, IndexId, IndexQuery};
 use hansa_consistency::key::{
     KeyRange, KeyspaceId, Order, Row, ShardId, partition_prefix, prefix_end,
 };
-use hansa_consistency::request::{Found, ScannedRow};
-use hansa_consistency::unstable::index::{Criteria, IndexId, IndexQuery};
-use hansa_consistency::unstable::{Answer, Command, Scan};
+use hansa_consistency::request::{Answer, Command, Found, Scan, ScannedRow};
 use hansa_jepsen_check::random::Random;
 
 use super::oracle::{Definition, Field, Oracle};

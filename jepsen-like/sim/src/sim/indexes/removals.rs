@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::event::Event;
+use hansa_consistency::index::StoredIndex;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::layout;
+use hansa_consistency::message::Message;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::{Entry, Record};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::index::StoredIndex;
-use hansa_consistency::unstable::{Event, Message};
 
 use super::history::History;
 use super::oracle::{Oracle, REGISTERS};

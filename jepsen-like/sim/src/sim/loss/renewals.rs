@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Configuration, Placement};
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::layout;
+use hansa_consistency::message::Message;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Entry;
 use hansa_consistency::replica::{Replica, Standing};
-use hansa_consistency::unstable::{Event, Message};
 use hansa_consistency::version::{Origin, Seq};
 
 use crate::sim::disk::LostEntry;

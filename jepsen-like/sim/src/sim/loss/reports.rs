@@ -22,10 +22,10 @@ use hansa_consistency::effect::Note;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::{Change, Record as StoredRow};
-use hansa_consistency::replica::{ChangeLevel, Resolved, Retention, Standing};
-use hansa_consistency::request::Level as RequestLevel;
+use hansa_consistency::replica::{Resolved, Retention, Standing};
+use hansa_consistency::request::ChangeLevel;
+use hansa_consistency::request::{Command, Level as RequestLevel, Reason, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Command, Reason, Request};
 use hansa_consistency::value::State;
 use hansa_jepsen_check::history::{Level, Op, Record, Status};
 

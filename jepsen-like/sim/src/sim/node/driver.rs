@@ -7,15 +7,15 @@
 use std::mem;
 
 use hansa_consistency::clock::Now;
+use hansa_consistency::durability::{BatchSequence, DiskProgress, EarlyRelease};
+use hansa_consistency::effect::Effect;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::Row;
 use hansa_consistency::layout;
-use hansa_consistency::message::{Need, Transfer};
+use hansa_consistency::message::{Message, Need, Transfer};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::unstable::{
-    BatchSequence, DiskProgress, EarlyRelease, Effect, Event, Message,
-};
 
 use super::{BackgroundWork, Node};
 use crate::sim::early_messages::{StepFacts, promise_in, synced_sequence};

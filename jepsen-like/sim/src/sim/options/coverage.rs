@@ -7,8 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::register::{Alteration, Expect};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use super::{DEADLINE_BITS, Form, RequestOption};
 use crate::sim::node::Node;

@@ -15,12 +15,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyRange, KeyspaceId};
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Replica;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Envelope, Event, Message, Request};
+use hansa_consistency::request::{Command, Level, Request};
 
 use crate::sim::disk::Disk;
 use crate::sim::world::PATIENCE_US;

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use hansa_consistency::availability::Feature;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::Placement;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::availability::Feature;
-use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Request};
+use hansa_consistency::request::{ChangeLevel, Command, Level, Reason, Request};
+use hansa_consistency::transaction::Call;
 
 use crate::sim::node::Node;
 use crate::sim::world::World;

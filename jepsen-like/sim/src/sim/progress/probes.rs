@@ -7,10 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hansa_consistency::availability::RECOVERY_MAX;
 use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::availability::RECOVERY_MAX;
-use hansa_consistency::unstable::{ChangeLevel, Command, Refusal, Reply, Request};
+use hansa_consistency::request::{ChangeLevel, Command, Level, Refusal, Reply, Request};
 
 use super::attempt::{Attempt, Delivery, STALENESS_MIN};
 use crate::sim::clients::REGISTERS;

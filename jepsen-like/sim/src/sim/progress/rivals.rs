@@ -4,8 +4,8 @@
 //! request has reached a quorum. It therefore counts as progress, but only if another transaction has committed on those rows meanwhile.
 
 use hansa_consistency::key::Row;
-use hansa_consistency::unstable::transaction::Call;
-use hansa_consistency::unstable::{Reason, Refusal, Request};
+use hansa_consistency::request::{Reason, Refusal, Request};
+use hansa_consistency::transaction::Call;
 
 use crate::sim::transactions::Ledger;
 

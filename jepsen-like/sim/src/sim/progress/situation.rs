@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hansa_consistency::availability::{Reach, ReplicaCount, Requirement};
 use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::quorum::Voters;
 use hansa_consistency::replica::Standing;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::availability::{Reach, ReplicaCount, Requirement};
 use hansa_jepsen_check::nemesis::Disk;
 
 use super::attempt::{Attempt, Cell};

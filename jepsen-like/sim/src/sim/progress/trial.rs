@@ -1,7 +1,7 @@
 //! The attempts of one cell since its last success.
 
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::availability::STALL_MAX;
+use hansa_consistency::availability::STALL_MAX;
+use hansa_consistency::request::Reason;
 
 use super::attempt::Attempt;
 

@@ -10,8 +10,7 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
 use hansa_consistency::replica::Resolved;
-use hansa_consistency::request::Found;
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::{ChangeLevel, Found};
 use hansa_jepsen_check::random::Random;
 
 use super::facts::Facts;

@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::key::Row;
 use hansa_consistency::limits::CLOCK_RESERVE_MS;
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Answer, Command, Refusal, Reply};
+use hansa_consistency::request::{Answer, Applied, Command, Level, Refusal, Reply};
 
 use super::backups::{Saved, SavedRows};
 use super::history::{MARGIN_MS, true_ms};

@@ -9,8 +9,8 @@ use hansa_consistency::changes::{ChangesError, Cursor, Filter, Page, Tail};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::replica::Resolved;
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::ChangeLevel;
 use hansa_jepsen_check::random::Random;
 
 use super::{Surroundings, page_bytes, store};

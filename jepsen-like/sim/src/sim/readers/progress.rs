@@ -16,8 +16,8 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::quorum::is_majority;
 use hansa_consistency::replica::{Retention, Standing, Status};
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::ChangeLevel;
 use hansa_jepsen_check::nemesis::{Disk, Wire};
 
 use super::Surroundings;

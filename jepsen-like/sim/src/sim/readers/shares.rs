@@ -8,8 +8,8 @@ use hansa_consistency::changes::{self, ChangesError, Cursor, Filter, Page};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::replica::Resolved;
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::ChangeLevel;
 
 use super::feeds::Feeds;
 use super::history::awaits_history;

@@ -11,8 +11,8 @@ use hansa_consistency::key::{NodeId, RegionId, Row, ShardId};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::quorum::is_majority;
 use hansa_consistency::record::Record;
+use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::ChangeLevel;
 
 use super::Surroundings;
 use super::facts::Facts;

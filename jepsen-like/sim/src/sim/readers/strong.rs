@@ -15,8 +15,8 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
-use hansa_consistency::unstable::ChangeLevel;
-use hansa_consistency::unstable::transaction::TransactionNumber;
+use hansa_consistency::request::ChangeLevel;
+use hansa_consistency::transaction::TransactionNumber;
 use hansa_consistency::version::Ballot;
 use hansa_jepsen_check::random::Random;
 

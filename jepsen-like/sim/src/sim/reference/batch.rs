@@ -7,8 +7,8 @@ use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::record::RequestId;
 use hansa_consistency::replica::inspection::{self, is_accepted_elsewhere};
+use hansa_consistency::request::{Answer, Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Answer, Refusal, Reply, Request};
 use hansa_consistency::version::Stamp;
 
 use crate::sim::node::Node;

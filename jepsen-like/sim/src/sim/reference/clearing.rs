@@ -5,10 +5,9 @@
 
 use hansa_consistency::key::Row;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::clear::{Clear, Deletion};
+use hansa_consistency::request::{Applied, Command, Level, Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::clear::{Clear, Deletion};
-use hansa_consistency::unstable::{Command, Refusal, Reply, Request};
 
 use super::call::Call;
 use super::history::{Change, History, Listing, Shown};

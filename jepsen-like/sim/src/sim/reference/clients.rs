@@ -6,11 +6,10 @@ use std::time::Duration;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::RequestId;
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::clear::Deletion;
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::clear::Deletion;
-use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
 use super::batch::{self, Neighbors};

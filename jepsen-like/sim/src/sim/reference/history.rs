@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::Order;
 use hansa_consistency::register::Bundle;
-use hansa_consistency::request::Found;
+use hansa_consistency::request::{Answer, Found};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Answer;
 use hansa_consistency::value::Seen;
 
 use super::call::{Call, OPEN_US, Span};

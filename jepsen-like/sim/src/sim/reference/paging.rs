@@ -1,7 +1,7 @@
 //! The requests of a listing, one page at a time.
 
 use hansa_consistency::key::KeyRange;
-use hansa_consistency::unstable::{Answer, Command, Scan};
+use hansa_consistency::request::{Answer, Command, Scan};
 
 use super::call::{Call, Span};
 use super::history::{History, Listing, Shown};

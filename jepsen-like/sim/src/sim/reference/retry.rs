@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Answer, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Answer, Applied, Reason, Refusal, Reply, Request};
 
 use super::batch;
 

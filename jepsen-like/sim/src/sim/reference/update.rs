@@ -5,9 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::{Alteration, Expect};
-use hansa_consistency::request::Applied;
+use hansa_consistency::request::{Answer, Applied, Command, Reason, Refusal, Reply};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply};
 
 use super::batch;
 use super::call::{Call, NO_REQUEST};

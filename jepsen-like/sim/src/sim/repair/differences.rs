@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Event, Request};
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::value::State;
 use hansa_jepsen_check::nemesis::{Action, Wire};
 use hansa_jepsen_check::random::Random;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use hansa_consistency::key::{NodeId, RegionId, Row, ShardId, is_index_entry};
 use hansa_consistency::port::{Family, Write};
 use hansa_consistency::replica::inspection;
+use hansa_consistency::request::{Command, Request};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Command, Request};
 use hansa_consistency::version::{Ballot, Origin};
 
 use super::entries::{Entries, LoggedEntry};

@@ -24,8 +24,7 @@ use hansa_consistency::key::{NodeId, RegionId, ShardId, shard_of};
 use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::replica::inspection;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Answer, Command, Refusal, Reply};
+use hansa_consistency::request::{Answer, Command, Level, Refusal, Reply};
 use hansa_consistency::version::Ballot;
 
 use super::entries::LoggedEntry;

@@ -28,11 +28,12 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{Order, Row, is_index_entry};
 use hansa_consistency::record::{Entry, Record};
 use hansa_consistency::replica::inspection;
-use hansa_consistency::request::{Found, Level, ScannedRow};
+use hansa_consistency::request::{
+    Answer, Command, Found, Level, Reason, Refusal, Reply, Request, Scan, ScannedRow,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::transaction::{IntentAnswer, IntentStep};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::transaction::{IntentAnswer, IntentStep};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES};
 

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row};
-use hansa_consistency::request::{Applied, Level};
-use hansa_consistency::unstable::{Command, Refusal, Reply, Request};
+use hansa_consistency::request::{Applied, Command, Level, Refusal, Reply, Request};
 
 use super::Caller;
 

@@ -21,10 +21,9 @@ use hansa_consistency::key::Row;
 use hansa_consistency::limits::CLOCK_JUMP_MS;
 use hansa_consistency::record::Change;
 use hansa_consistency::replica::inspection;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Answer, Command, Level, Reply};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::{Mixing, Topology};
-use hansa_consistency::unstable::{Answer, Command, Reply};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Tag};
 

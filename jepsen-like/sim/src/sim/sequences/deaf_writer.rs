@@ -3,7 +3,7 @@
 //! Its neighbors must seal its logs, so that a stream continues with their writes. They must do so even if the replica has learned of an
 //! earlier seal, and keeps proposing a new term.
 
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::ChangeLevel;
 use hansa_jepsen_check::nemesis::Wire;
 
 use super::Checked;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use hansa_consistency::availability::RECOVERY_MAX;
 use hansa_consistency::configuration::{Change, Configuration};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::availability::RECOVERY_MAX;
 use hansa_jepsen_check::nemesis::{Action, Wire};
 use hansa_jepsen_check::random::Random;
 

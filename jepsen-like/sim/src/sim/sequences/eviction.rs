@@ -3,7 +3,8 @@
 //! A `stable` stream with `writers_only` must continue with a majority in each remaining region, also at a replica that restarts. It must
 //! wait for a region without a majority, and deliver the writes of the evicted region after that region has returned.
 
-use hansa_consistency::unstable::{ChangeLevel, Event};
+use hansa_consistency::event::Event;
+use hansa_consistency::request::ChangeLevel;
 use hansa_jepsen_check::nemesis::Action;
 
 use super::Checked;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use hansa_consistency::unstable::ChangeLevel;
-use hansa_consistency::unstable::availability::RECOVERY_MAX;
+use hansa_consistency::availability::RECOVERY_MAX;
+use hansa_consistency::request::ChangeLevel;
 use hansa_jepsen_check::nemesis::Action;
 
 use super::Checked;

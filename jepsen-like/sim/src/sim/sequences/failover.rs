@@ -3,9 +3,9 @@
 //! The other users, and the new sessions that arrive throughout, must continue at every level. The users who have failed over must continue
 //! at `eventual`, and at `strong` in a `strong_only` keyspace. After an eviction, they must also continue at `session`.
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row, ShardId};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Event, Scan};
+use hansa_consistency::request::{Command, Level, Scan};
 use hansa_jepsen_check::nemesis::Action;
 
 use super::Checked;

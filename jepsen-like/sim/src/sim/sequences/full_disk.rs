@@ -2,9 +2,9 @@
 //!
 //! The replica must forward writes while its neighbors have space. Full replicas must not accept each other's writes.
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{ChangeLevel, Event, Reason, Refusal};
+use hansa_consistency::request::{ChangeLevel, Level, Reason, Refusal};
 
 use super::Checked;
 use super::driver::Driver;

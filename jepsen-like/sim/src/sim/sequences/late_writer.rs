@@ -2,7 +2,7 @@
 //!
 //! A stream with `order_by_key` must continue with the later writes of the other node, and deliver that write when its node returns.
 
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::ChangeLevel;
 use hansa_jepsen_check::nemesis::Action;
 
 use super::Checked;

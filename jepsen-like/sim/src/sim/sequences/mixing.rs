@@ -11,9 +11,8 @@ use hansa_consistency::configuration::Change;
 use hansa_consistency::key::{ClusterId, NodeId, Row};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level};
 use hansa_consistency::topology::{Mixing, Topology};
-use hansa_consistency::unstable::Command;
 use hansa_consistency::value::State;
 
 use super::Checked;

@@ -3,8 +3,7 @@
 //! It must serve new sessions and streams, but no session that has made a write which the image lacks. After the region has reconnected, a
 //! stream that has skipped such writes must report their loss.
 
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{ChangeLevel, Command};
+use hansa_consistency::request::{ChangeLevel, Command, Level};
 use hansa_jepsen_check::nemesis::{Action, Data};
 
 use super::Checked;

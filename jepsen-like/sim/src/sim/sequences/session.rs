@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 use super::Checked;
 use super::driver::Driver;

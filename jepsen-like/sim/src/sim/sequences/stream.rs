@@ -8,7 +8,7 @@ use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, RegionId, Row};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::quorum::is_majority;
-use hansa_consistency::unstable::ChangeLevel;
+use hansa_consistency::request::ChangeLevel;
 
 use super::Checked;
 use super::driver::Driver;

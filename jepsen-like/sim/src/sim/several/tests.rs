@@ -1,6 +1,5 @@
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::request::Receipt;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::{Reason, Receipt};
 use hansa_jepsen_check::history::Level as Asked;
 
 use super::*;

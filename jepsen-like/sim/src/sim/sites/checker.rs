@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::site_rows::Written;
 use hansa_consistency::sites::{Content, Page};
-use hansa_consistency::unstable::site::Written;
 use hansa_consistency::value::State;
 
 use super::hub::{CLOCK_LAG, Handler};

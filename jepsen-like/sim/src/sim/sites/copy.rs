@@ -8,13 +8,13 @@ use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::Level;
+use hansa_consistency::site_rows::SiteWriter;
 use hansa_consistency::sites::{
     Content, DownloadHost, DownloadReply, DownloadRequest, Format, HubKeyspace, KeyspaceOrigin,
     Position, SiteRow, SiteStore, copy_of, counter_content, counter_read_level, is_unrestored_for,
     may_differ,
 };
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::site::SiteWriter;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Dot, Origin};
 

@@ -5,8 +5,8 @@ use std::task::{Context, Poll, Waker};
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::site_rows::link_row;
 use hansa_consistency::sites::Downloader;
-use hansa_consistency::unstable::site::link_row;
 use hansa_consistency::value::{Actor, Counter, State};
 use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 

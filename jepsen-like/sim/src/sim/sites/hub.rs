@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
@@ -14,7 +15,6 @@ use hansa_consistency::sites::{
     id_after_restore, is_unrestored_for, recorded_chain,
 };
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::Capability;
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Dot, Origin, Stamp, Tag};
 

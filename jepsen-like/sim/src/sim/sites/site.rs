@@ -7,11 +7,11 @@ use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::mutants::Rules;
+use hansa_consistency::site_rows::{SiteWrite, Unsent, Written};
 use hansa_consistency::sites::{
     Description, Format, Outbox, Page, SiteStore, UploadHost, UploadProgress, UploadRequest,
     Uploader,
 };
-use hansa_consistency::unstable::site::{SiteWrite, Unsent, Written};
 
 use super::hub::{Call, DEADLINE, Identity};
 use super::world::{Error, ORDERS, POINTS, Shared, World, row_of};

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::effect::Effect;
 use hansa_consistency::key::NodeId;
+use hansa_consistency::message::Message;
 use hansa_consistency::replica::Replica;
 use hansa_consistency::replica::inspection::{SummaryAudit, shared_positions};
-use hansa_consistency::unstable::{Effect, Message};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 const HEARTBEAT: &str = "heartbeat digests";

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use hansa_consistency::key::NodeId;
 use hansa_consistency::record::RequestId;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Call, FunctionRun, Item};
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::transaction::{Call, FunctionRun, Item};
 use hansa_jepsen_check::transactions::{Access, Outcome};
 
 use super::report::Count;

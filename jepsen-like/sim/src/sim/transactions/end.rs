@@ -5,8 +5,8 @@ use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::replica::Standing;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::{Intent, TRANSACTION_ITEMS_MAX};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Intent, TRANSACTION_ITEMS_MAX};
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, History, Outcome, Transaction};
 
 use super::clients::{ClientRequest, Method};

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
+use hansa_consistency::request::{Command, Reason, Refusal, Reply, Request};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::transaction::{
     Abandoned, AttemptIds, Call, Group, IntentStep, KeptClaims, ManualMember, ManualQueue, Next,
     Observed, Process, TransactionId,
 };
-use hansa_consistency::unstable::{Capability, Command, Event, Reason, Refusal, Reply, Request};
 
 use super::ledger::Member;
 use super::report::Count;

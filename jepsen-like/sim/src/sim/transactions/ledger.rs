@@ -18,7 +18,7 @@ use hansa_consistency::port::Write;
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::StrongValue;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
+use hansa_consistency::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, STAMP_BYTES, Stamp};
 

@@ -4,10 +4,8 @@
 
 use std::time::Duration;
 
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::transaction::{
-    Committed, Condition, Failed, Item, ItemChange, Observed,
-};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Committed, Condition, Failed, Item, ItemChange, Observed};
 
 use super::Transactions;
 use super::clients::ClientRequest;

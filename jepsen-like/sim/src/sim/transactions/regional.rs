@@ -14,13 +14,12 @@ use hansa_consistency::limits::REGIONS_MAX;
 use hansa_consistency::port;
 use hansa_consistency::record::{Entry, RequestId};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Applied, Level};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Level, Reason, Refusal, Reply, Request, Scan,
+};
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::transaction::{
-    Call, Committed, Failed, Observed, Target, Verdict, Write,
-};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::transaction::{Call, Committed, Failed, Observed, Target, Verdict, Write};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{STAMP_BYTES, Stamp};
 use hansa_jepsen_check::random::Random;

@@ -6,10 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request,
+};
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Committed, Failed, Observed};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
+use hansa_consistency::transaction::{Committed, Failed, Observed};
 use hansa_jepsen_check::transactions::{Body, Outcome, decode_list, encode_list};
 
 use super::clients::Method;

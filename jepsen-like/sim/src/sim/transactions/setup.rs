@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hansa_consistency::replica::Retention;
 use hansa_consistency::topology::{Mixing, Topology, ValueType};
-use hansa_consistency::unstable::transaction::RECORD_TTL_MS;
+use hansa_consistency::transaction::RECORD_TTL_MS;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Workload;
 

@@ -11,14 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::index::{FieldKind, Index, IndexField, IndexId, Source, UniqueIndex};
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::{
-    FieldKind, Index, IndexField, IndexId, Source, UniqueIndex,
-};
-use hansa_consistency::unstable::transaction::{
-    Committed, Failed, Item, ItemChange, Observed, Prepare,
-};
+use hansa_consistency::request::Reason;
+use hansa_consistency::transaction::{Committed, Failed, Item, ItemChange, Observed, Prepare};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::Outcome;
 

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{Field, FieldType, KeyspaceId, Row};
-use hansa_consistency::unstable::transaction::{
-    self, Condition, Item, ItemChange, Observed, Verdict,
-};
+use hansa_consistency::transaction::{self, Condition, Item, ItemChange, Observed, Verdict};
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::transactions::{Access, BankWorkload, Body, ListWorkload, Transfer};
 

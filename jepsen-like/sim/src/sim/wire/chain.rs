@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::Message;
 use hansa_consistency::version::Ballot;
 
 use super::acceptors::{Acceptors, Votes};

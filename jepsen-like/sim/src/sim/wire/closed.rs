@@ -16,9 +16,8 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::message::{Append, Heartbeat, Run, Statement};
+use hansa_consistency::message::{Append, Heartbeat, Message, Run, Statement};
 use hansa_consistency::record::Entry;
-use hansa_consistency::unstable::Message;
 use hansa_consistency::version::{Origin, Seq};
 
 use super::logs::{Logs, runs_in};

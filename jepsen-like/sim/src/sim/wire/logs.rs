@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::message::Run;
+use hansa_consistency::message::{Message, Run};
 use hansa_consistency::record::Entry;
-use hansa_consistency::unstable::Message;
 use hansa_consistency::version::{Origin, Seq};
 
 use super::senders::Sent;

@@ -10,7 +10,7 @@
 //! The positions in a pull are not checked, because a pull does not wait for them to be durable.
 
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::Message;
 use hansa_consistency::version::{Origin, Seq};
 
 use super::marks::Marks;

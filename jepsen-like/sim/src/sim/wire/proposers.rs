@@ -7,8 +7,7 @@ use std::fmt::Debug;
 
 use hansa_consistency::configuration::Chain;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::SealStep;
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::{Message, SealStep};
 use hansa_consistency::version::Ballot;
 
 use super::marks::Marks;

@@ -15,10 +15,9 @@ use std::sync::Arc;
 
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{NodeId, Row, ShardId};
-use hansa_consistency::message::{Transfer, Vote};
+use hansa_consistency::message::{Message, Transfer, Vote};
 use hansa_consistency::quorum::Tally;
 use hansa_consistency::register::StrongValue;
-use hansa_consistency::unstable::Message;
 use hansa_consistency::version::{Ballot, ShardEpoch};
 
 use super::acceptors::{Acceptors, Votes};

@@ -6,8 +6,7 @@
 //! | The messages are from different rebalancing stages. | A replica deletes the seal of a node that has stopped being a writer. |
 
 use hansa_consistency::key::{NodeId, ShardId};
-use hansa_consistency::message::{SealStep, Sealing, Tail};
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::{Message, SealStep, Sealing, Tail};
 use hansa_consistency::version::{Ballot, Origin, Seq};
 
 use super::acceptors::{Acceptors, Votes};

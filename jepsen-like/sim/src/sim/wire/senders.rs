@@ -12,8 +12,7 @@ use std::fmt;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Need, Transfer};
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::message::{Envelope, Message, Need, Transfer};
 use hansa_jepsen_check::nemesis::Data;
 
 use super::marks::Marks;

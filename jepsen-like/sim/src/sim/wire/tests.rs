@@ -10,9 +10,8 @@ use std::sync::Arc;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, RegionId, ShardId};
-use hansa_consistency::message::Heartbeat;
+use hansa_consistency::message::{Envelope, Heartbeat, Message};
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::{Envelope, Message};
 use hansa_consistency::version::{Ballot, Origin};
 use hansa_jepsen_check::nemesis::Data;
 

@@ -8,9 +8,8 @@ use hansa_consistency::key::Row;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record as Stored;
 use hansa_consistency::register::fence::is_current;
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level, Reason, Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request};
 
 use super::{CLIENT_US, PATIENCE_US, Scheduled, World};
 use crate::sim::clients::{self, Asked, Open};

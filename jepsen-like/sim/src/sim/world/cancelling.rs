@@ -1,7 +1,7 @@
 //! Clients that cancel operations at random moments, as the SDK does when a future is dropped.
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::OpId;
-use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::{CLIENT_US, Scheduled, World};

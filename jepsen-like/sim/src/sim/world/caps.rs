@@ -2,8 +2,8 @@
 //!
 //! They also have the usual deadline, which pulls of one entry per round trip would exceed after a burst of reordered entries.
 
+use hansa_consistency::event::Event;
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::unstable::Event;
 
 use super::World;
 

@@ -24,6 +24,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::limits::{
     CLOCK_AHEAD_MAX_MS, CLOCK_JUMP_MS, CLOCK_SLEW, CLOCKS_APART_MAX_MS, CLOCKS_HEARD_MS,
@@ -31,7 +32,6 @@ use hansa_consistency::limits::{
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::Level;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::Event;
 
 use super::World;
 use crate::sim::node::{CLOCK_REPORT_VALID_US, EPOCH_MS, Node};

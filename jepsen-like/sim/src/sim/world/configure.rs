@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Change, Proposal};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId, RegionId};
 use hansa_consistency::replica::Status;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
-use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::workload::keyspaces;
 
 use super::{Scheduled, World};

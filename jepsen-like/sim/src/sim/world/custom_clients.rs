@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Change, Proposal};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::request::{Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Event, Refusal, Reply, Request};
 
 use super::configure::PROPOSED_FOR;
 use super::{CLIENT_US, PATIENCE_US, Scheduled, World};

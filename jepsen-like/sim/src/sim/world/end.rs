@@ -2,8 +2,8 @@
 
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::replica::{self, Obstacle, Standing};
+use hansa_consistency::request::{Refusal, Reply, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Refusal, Reply, Request};
 use hansa_jepsen_check::history::{self, Datum, Op, Record, Status};
 use hansa_jepsen_check::workload::keyspaces::holds;
 

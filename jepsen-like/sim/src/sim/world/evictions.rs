@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::limits::DEADLINE_MAX_MS;
 use hansa_consistency::replica::{Standing, Status};
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Command, Event, Refusal, Reply, Request};
+use hansa_consistency::request::{Command, Level, Refusal, Reply, Request};
 use hansa_jepsen_check::nemesis::Action;
 
 use super::{Scheduled, World};

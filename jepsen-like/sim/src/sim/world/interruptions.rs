@@ -11,9 +11,9 @@ mod probes;
 
 use std::collections::BTreeMap;
 
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Event;
-use hansa_consistency::unstable::{Envelope, Message};
+use hansa_consistency::message::{Envelope, Message};
 use hansa_jepsen_check::nemesis::{Action, Data};
 use hansa_jepsen_check::random::Random;
 

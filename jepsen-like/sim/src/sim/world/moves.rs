@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{self, Change, Configuration, Placement, Proposal, Stage};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use hansa_consistency::replica::Status;
 use hansa_consistency::topology::{Keyspace, Topology};
-use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::configure::PROPOSED_FOR;

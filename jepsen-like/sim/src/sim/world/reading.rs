@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::layout;
+use hansa_consistency::message::{History, Message};
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::{Retention, Standing};
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Answer, Level, Refusal, Reply};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Event, History, Message, Refusal, Reply};
 use hansa_jepsen_check::workload::keyspaces;
 
 use super::{Scheduled, World};

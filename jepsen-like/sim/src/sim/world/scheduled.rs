@@ -1,8 +1,9 @@
 //! The events in the simulator's queue. Those with a node's `life` are dropped if the node has crashed since.
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::replica::BackgroundTask;
-use hansa_consistency::unstable::{Envelope, Refusal, Reply, Request};
+use hansa_consistency::message::Envelope;
+use hansa_consistency::request::{Refusal, Reply, Request};
+use hansa_consistency::task::BackgroundTask;
 use hansa_jepsen_check::nemesis::Action;
 
 use crate::sim::indexes::IndexEvent;

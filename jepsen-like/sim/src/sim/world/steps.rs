@@ -1,9 +1,9 @@
 //! Steps a node, syncs its batches, and executes the effects that leave it.
 
-use hansa_consistency::effect::Note;
+use hansa_consistency::effect::{Effect, Note};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::replica::BackgroundTask;
-use hansa_consistency::unstable::{Effect, Event};
+use hansa_consistency::task::BackgroundTask;
 
 use super::clocks::StepKind;
 use super::{CLIENT_US, STORE_CHECK_US, Scheduled, World, fingerprint};

@@ -4,8 +4,8 @@
 //! and without a restart. The older upgrade in `Profile::upgraded_us` instead takes effect at a node's next restart.
 
 use hansa_consistency::configuration::{FORMAT_4, FORMAT_5, FORMAT_6};
+use hansa_consistency::event::Event;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::unstable::Event;
 use hansa_jepsen_check::random::Random;
 
 use super::{Scheduled, World};

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_node::unstable::Verb;
-use hansa_node::unstable::endpoint::Address;
+use hansa_consistency::transaction::Observed;
+use hansa_node::access::Verb;
+use hansa_node::endpoint::Address;
 use hansa_proto::v1::ReplyHeader;
 
 use super::check_progress;

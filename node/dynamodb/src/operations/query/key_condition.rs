@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use hansa_node::unstable::endpoint::Query;
+use hansa_node::endpoint::Query;
 use hansa_proto::v1;
 use hansa_proto::v1::range::{Lower, Upper};
 

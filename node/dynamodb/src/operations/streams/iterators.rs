@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use hansa_node::unstable::Verb;
+use hansa_node::access::Verb;
 use hansa_proto::v1::Level;
 
 use super::events::Events;

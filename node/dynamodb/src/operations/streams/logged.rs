@@ -5,7 +5,7 @@ mod position;
 
 use std::time::Instant;
 
-use hansa_node::unstable::endpoint::{Failure, LoggedPage};
+use hansa_node::endpoint::{Failure, LoggedPage};
 use hansa_proto::v1::changes_request::From;
 use hansa_proto::v1::{ChangesRequest, Level};
 

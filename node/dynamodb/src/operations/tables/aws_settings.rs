@@ -1,6 +1,6 @@
 //! The rules that all *AWS settings* share. These are encryption, point-in-time recovery and the settings of replicas.
 
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 
 use crate::call::Call;
 use crate::error::{Error, Result, ensure, invalid};

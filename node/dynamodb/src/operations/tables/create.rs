@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use futures_util::FutureExt as _;
-use hansa_consistency::unstable::Reason;
-use hansa_node::unstable::endpoint::KeyspaceFacts;
+use hansa_consistency::request::Reason;
+use hansa_node::endpoint::KeyspaceFacts;
 use hansa_proto::v1::Level;
 
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_node::endpoint::LocalNode;
 
 use super::request::TableRequest;
 use super::schema::{self, Attributes, names};

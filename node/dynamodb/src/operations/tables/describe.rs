@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_node::audit::timestamp;
 use hansa_proto::v1::Level;
 use serde::Deserialize;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use hansa_consistency::unstable::Capability;
-use hansa_node::unstable::endpoint::LocalNode;
+use hansa_consistency::capability::Capability;
+use hansa_node::endpoint::LocalNode;
 
 use super::request::{
     IndexRequest, KeyElement, StreamSpecification, TableRequest, Throughput, Units, text,

@@ -12,8 +12,7 @@ use futures_util::future::{join_all, try_join_all};
 use hansa_backup::tables::{CATALOG, DELETED, SETTINGS, TABLE, Table, VERSION, is_node_state};
 use hansa_consistency::key::{KeyspaceId, Row, ShardId, key_prefix};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::Command;
+use hansa_consistency::request::{Command, Level};
 use hansa_proto::v1::RestoreCounts;
 use tokio::sync::Semaphore;
 

@@ -2,7 +2,7 @@
 //! index has them. An index from stored format 6 or earlier may lack them, and gains them when its creation is repeated.
 
 use hansa_backup::indexes::SavedIndex;
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 use hansa_proto::v1;
 
 use super::{Catalog, Definition};

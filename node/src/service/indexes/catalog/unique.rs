@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
+use hansa_consistency::index::{IndexId, UNIQUE_INDEXES_MAX, UniqueIndex};
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::topology::{Mixing, ValueType};
-use hansa_consistency::unstable::index::{IndexId, UNIQUE_INDEXES_MAX, UniqueIndex};
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, Definition};
@@ -271,7 +271,7 @@ mod tests {
     use std::sync::Arc;
 
     use hansa_consistency::configuration::Configuration;
-    use hansa_consistency::unstable::index::ListedUnique;
+    use hansa_consistency::index::ListedUnique;
     use hansa_proto::v1;
 
     use super::*;

@@ -10,11 +10,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::{KeyspaceId, NodeId, ShardId, key_prefix, prefix_end};
 use hansa_consistency::replica::Standing;
-use hansa_consistency::request::{Level, ScannedRow};
-use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command, Request, Scan};
+use hansa_consistency::request::{Answer, Command, Level, Request, Scan, ScannedRow};
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout};
 

@@ -3,8 +3,8 @@
 //! The owner rows cannot tell, because an owner may have given up its value since the check.
 
 use futures_util::future::try_join_all;
-use hansa_consistency::unstable::index::{Index, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command};
+use hansa_consistency::index::{Index, UniqueIndex};
+use hansa_consistency::request::{Answer, Command};
 use hansa_proto::v1;
 use hansa_proto::v1::scan_row::Content;
 

@@ -13,10 +13,9 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command, Reason, Request};
+use hansa_consistency::request::{Answer, Command, Level, Reason, Request};
 use tokio::time::{Instant, sleep};
 
 use super::{PAGE_WITHIN, RETRY_AFTER};

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::Row;
-use hansa_consistency::request::Found;
-use hansa_consistency::unstable::Reason;
-use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
-use hansa_consistency::unstable::transaction::{Call, Target, Verdict};
+use hansa_consistency::request::{Found, Reason};
+use hansa_consistency::transaction::{Call, Target, Verdict};
 
 use crate::failure::Failure;
 use crate::service::Service;

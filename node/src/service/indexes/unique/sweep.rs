@@ -9,12 +9,11 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
+use hansa_consistency::index::owner_range;
 use hansa_consistency::key::Row;
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::index::owner_range;
-use hansa_consistency::unstable::{Command, Request};
+use hansa_consistency::request::{Command, Level, Request};
 use tokio::time::timeout;
 
 use crate::failure::Failure;

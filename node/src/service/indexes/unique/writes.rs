@@ -7,10 +7,11 @@
 use std::slice::from_ref;
 
 use futures_util::future::BoxFuture;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::Expect;
-use hansa_consistency::unstable::transaction::{Call, Condition, Item, ItemChange, evaluate};
-use hansa_consistency::unstable::{Answer, Capability, Command, Reason, Reply, Request};
+use hansa_consistency::request::{Answer, Command, Reason, Reply, Request};
+use hansa_consistency::transaction::{Call, Condition, Item, ItemChange, evaluate};
 
 use super::checked_row;
 use crate::failure::Failure;

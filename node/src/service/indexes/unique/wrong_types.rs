@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use hansa_consistency::capability::Capability;
+use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::Row;
-use hansa_consistency::unstable::Capability;
-use hansa_consistency::unstable::index::{IndexId, UniqueIndex};
-use hansa_consistency::unstable::transaction::{Call, Verdict};
+use hansa_consistency::transaction::{Call, Verdict};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

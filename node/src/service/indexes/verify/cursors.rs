@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::index::IndexId;
+use hansa_consistency::index::IndexId;
 
 use crate::lock::lock;
 

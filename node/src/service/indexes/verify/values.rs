@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use hansa_consistency::index::{Index, IndexId, UniqueIndex};
 use hansa_consistency::key::{Row, ShardId, key_prefix, prefix_end};
-use hansa_consistency::request::{Found, Level, ScannedRow};
-use hansa_consistency::unstable::index::{Index, IndexId, UniqueIndex};
-use hansa_consistency::unstable::{Answer, Command, Reason, Request, Scan};
+use hansa_consistency::request::{
+    Answer, Command, Found, Level, Reason, Request, Scan, ScannedRow,
+};
 use hansa_proto::v1;
 
 use crate::failure::Failure;

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use hansa_consistency::request::Level;
-use hansa_consistency::unstable::{Reason, Request};
+use hansa_consistency::request::{Level, Reason, Request};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
@@ -68,8 +67,8 @@ impl Admission {
 mod tests {
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{KeyspaceId, RegionId, Row};
+    use hansa_consistency::request::Command;
     use hansa_consistency::session::Context;
-    use hansa_consistency::unstable::Command;
 
     use super::*;
 

@@ -1,9 +1,8 @@
 //! Combines the outcomes of a batch's items into one reply, with one session token and one receipt.
 
 use bytes::Bytes;
-use hansa_consistency::request::{Applied, Level, Receipt};
+use hansa_consistency::request::{Answer, Applied, Level, Reason, Receipt, Reply};
 use hansa_consistency::session::{Context, SessionToken};
-use hansa_consistency::unstable::{Answer, Reason, Reply};
 use hansa_proto::v1;
 
 use super::Visible;

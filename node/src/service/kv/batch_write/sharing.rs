@@ -5,8 +5,7 @@
 
 use futures_util::future::join_all;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::{Command, Reason, Refusal, Reply, Request};
+use hansa_consistency::request::{Applied, Command, Reason, Refusal, Reply, Request};
 
 use super::reply::Results;
 use crate::driver::Caller;

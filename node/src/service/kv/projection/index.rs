@@ -1,6 +1,6 @@
 //! Checks that the caller of an index query has all fields of the index. Otherwise the caller could find hidden values by querying for them.
 
-use hansa_consistency::unstable::index::Source;
+use hansa_consistency::index::Source;
 
 use super::{OPTION, Projection};
 use crate::access::fields::Fields;

@@ -1,7 +1,7 @@
 //! Limits the items of a transaction to some fields. Each item has the fields of its own keyspace and key.
 
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::transaction::TRANSACTION_ITEMS_MAX;
+use hansa_consistency::transaction::TRANSACTION_ITEMS_MAX;
 use hansa_proto::v1;
 use hansa_proto::v1::transact_item::{Change, Expect};
 

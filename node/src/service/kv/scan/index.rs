@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::unstable::Capability;
-use hansa_consistency::unstable::index::{Criteria, Index, Selection};
+use hansa_consistency::capability::Capability;
+use hansa_consistency::index::{Criteria, Index, Selection};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
 

@@ -3,14 +3,13 @@
 use std::ops::{Bound, RangeBounds};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use hansa_consistency::index::{Index, IndexId, IndexQuery, Selection};
 use hansa_consistency::key::{
     Bounds, KeyRange, KeyspaceId, Order, ShardId, key_prefix, prefix_end,
 };
 use hansa_consistency::limits::KEY_BYTES_MAX;
-use hansa_consistency::request::{Found, ScannedRow, usage};
+use hansa_consistency::request::{Command, Found, Scan, ScannedRow, usage};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::index::{Index, IndexId, IndexQuery, Selection};
-use hansa_consistency::unstable::{Command, Scan};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
 use hansa_proto::v1::range::{Lower, Upper};

@@ -14,8 +14,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use hansa_consistency::request::{Level, ScannedRow};
-use hansa_consistency::unstable::{Answer, Command, Reply, Scan};
+use hansa_consistency::request::{Answer, Command, Level, Reply, Scan, ScannedRow};
 
 use super::stored_size;
 use crate::failure::Failure;

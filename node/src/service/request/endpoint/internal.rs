@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::capability::Capability;
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::shard_of;
 use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Found, Level};
-use hansa_consistency::unstable::transaction::Observed;
-use hansa_consistency::unstable::{Answer, Capability, Command, Request};
+use hansa_consistency::request::{Answer, Command, Found, Level, Request};
+use hansa_consistency::transaction::Observed;
 use hansa_consistency::version::{STAMP_BYTES, Stamp};
 use hansa_proto::v1;
 use tokio::time::Instant;

@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
+use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row, ShardId};
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::Found;
-use hansa_consistency::unstable::transaction::{
+use hansa_consistency::request::{Command, Found};
+use hansa_consistency::transaction::{
     Call, Observed, TRANSACTION_BYTES_MAX, Target, TransactionNumber, Verdict,
 };
-use hansa_consistency::unstable::{Capability, Command};
 use hansa_proto::v1;
 use hansa_proto::v1::compare_and_set_request::Expect as WireExpect;
 use xxhash_rust::xxh3::xxh3_64;

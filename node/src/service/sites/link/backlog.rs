@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::KeyspaceId;
-use hansa_consistency::request::Applied;
-use hansa_consistency::unstable::site::{SiteWrite, Unsent, Written};
-use hansa_consistency::unstable::{ChangeLevel, Command, Reason, Request};
+use hansa_consistency::request::{Applied, ChangeLevel, Command, Reason, Request};
+use hansa_consistency::site_rows::{SiteWrite, Unsent, Written};
 use tokio::time::{sleep, timeout};
 
 use super::view::show_error;

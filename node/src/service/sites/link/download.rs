@@ -8,14 +8,13 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;
-use hansa_consistency::request::Level;
+use hansa_consistency::request::{Command, Level, Reason};
+use hansa_consistency::site_rows::link_row;
 use hansa_consistency::sites::{
     DownloadHost, DownloadReply, DownloadRequest, Downloader, Position, SiteRow, SiteStore,
     atomic_groups, copy_of,
 };
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::site::link_row;
-use hansa_consistency::unstable::{Command, Reason};
 use hansa_proto::v1;
 use tokio::time::sleep;
 

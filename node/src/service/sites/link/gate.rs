@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row, key_prefix, prefix_end};
-use hansa_consistency::request::{Applied, Found, Level};
+use hansa_consistency::request::{Answer, Applied, Command, Found, Level, Reason, Reply, Request};
 use hansa_consistency::topology::ValueType;
-use hansa_consistency::unstable::{Answer, Command, Reason, Reply, Request};
 use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::site_rows::Unsent;
 use hansa_consistency::sites::{
     Description, Outbox, SiteStore, UploadHost, UploadProgress, UploadRequest,
 };
-use hansa_consistency::unstable::site::Unsent;
 use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::Instant;

@@ -164,7 +164,7 @@ impl Service {
 mod tests {
     use std::time::Duration;
 
-    use hansa_consistency::unstable::Reason;
+    use hansa_consistency::request::Reason;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hansa_consistency::changes::Filter;
 use hansa_consistency::key::ShardId;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 
 use crate::failure::Failure;
 use crate::service::Service;

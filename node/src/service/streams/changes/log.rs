@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use hansa_backup::log::LoggedChange;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::changes::RowChange;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::RegionId;
 use hansa_consistency::request::Found;
-use hansa_consistency::unstable::Capability;
 use hansa_proto::v1;
 use hansa_proto::v1::changes_request::From;
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hansa_consistency::changes::Page;
-use hansa_consistency::unstable::{ChangeLevel, Reason};
+use hansa_consistency::request::{ChangeLevel, Reason};
 
 use super::Start;
 use super::wire::ReplyOptions;

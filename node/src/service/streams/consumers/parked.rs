@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{KeyspaceId, Row};
-use hansa_consistency::request::{Found, Level};
+use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_consistency::session::{Context, SessionToken};
-use hansa_consistency::unstable::{Answer, Capability, Command};
 use hansa_proto::v1;
 use prost::Message as _;
 use tokio::time::sleep;

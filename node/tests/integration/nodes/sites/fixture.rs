@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use hansa_node::access::Token;
 use hansa_node::server::Listeners;
-use hansa_node::settings::Partial;
+use hansa_node::settings::{Partial, Settings};
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1;
 use hansa_proto::v1::security_client::SecurityClient;
 use hansa_proto::v1::sites_client::SitesClient;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use hansa_node::settings::Settings;
 use hansa_node::store::Engine;
-use hansa_node::unstable::Settings;
 use hansa_proto::v1;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;

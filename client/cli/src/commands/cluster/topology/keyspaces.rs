@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use hansa_client::admin::ApplyTopologyRequest;
-use hansa_consistency::unstable::Capability;
+use hansa_consistency::capability::Capability;
 use hansa_node::settings::{Span, UNDROP, is_name};
 
 use super::{NodeTopology, RunningTopology, TargetTopology, apply};

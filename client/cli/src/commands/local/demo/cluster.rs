@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use hansa_client::Client;
-use hansa_node::unstable::Settings;
+use hansa_node::settings::Settings;
 use tokio::time::Instant;
 
 use super::DemoArgs;

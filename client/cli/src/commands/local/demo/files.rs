@@ -264,8 +264,7 @@ fn settings(
 
 #[cfg(test)]
 mod tests {
-    use hansa_node::settings::{Partial, StorageSettings, TopologySpec};
-    use hansa_node::unstable::Settings;
+    use hansa_node::settings::{Partial, Settings, StorageSettings, TopologySpec};
 
     use super::super::links;
     use super::super::ports::BASE_DEFAULT;

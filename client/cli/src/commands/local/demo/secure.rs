@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use hansa_certs::Kind;
 use hansa_client::{Admin, Certs};
+use hansa_node::access::Rules;
 use hansa_node::cipher::fresh_secret;
-use hansa_node::unstable::Rules;
 
 use super::shape::REGIONS;
 use crate::commands::security::authority::{self, Authority, HostChanges, Names, USER_DAYS};

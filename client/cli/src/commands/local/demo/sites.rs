@@ -264,8 +264,7 @@ pub(super) fn hints(hansa: &str, ports: Ports, admin: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hansa_node::settings::Partial;
-    use hansa_node::unstable::Settings;
+    use hansa_node::settings::{Partial, Settings};
 
     use super::super::ports::BASE_DEFAULT;
     use super::*;

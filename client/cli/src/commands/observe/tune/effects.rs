@@ -5,7 +5,7 @@
 //! `tests/end_to_end/rehearsal/` compares them with real kills.
 
 use hansa_client::admin::KeyspaceInfo;
-use hansa_consistency::unstable::availability::{Feature as Rule, ReplicaCount, Requirement};
+use hansa_consistency::availability::{Feature as Rule, ReplicaCount, Requirement};
 
 use super::feature::{Feature, Outcome, at_risk, unless};
 use super::operation::{Level, Operation};

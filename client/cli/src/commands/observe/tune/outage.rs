@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hansa_client::admin::{
     CheckReply, ClusterPlacement, KeyspaceInfo, NodeReport, PlacedNode, ShardGroup,
 };
-use hansa_consistency::unstable::availability::ReplicaCount;
+use hansa_consistency::availability::ReplicaCount;
 
 use crate::terminal::exit::Failure;
 

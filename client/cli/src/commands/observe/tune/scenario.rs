@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use hansa_client::admin::KeyspaceInfo;
+use hansa_consistency::availability::ReplicaCount;
 use hansa_consistency::quorum::majority_time;
-use hansa_consistency::unstable::availability::ReplicaCount;
 
 use super::outage::Outage;
 use crate::commands::observe::latency::RoundTripMatrix;

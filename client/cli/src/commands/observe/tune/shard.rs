@@ -1,8 +1,8 @@
 //! The replicas that a shard has left during an outage, and the core's availability rules that they meet.
 
 use hansa_client::admin::ShardGroup;
+use hansa_consistency::availability::{Feature as Rule, Reach, Requirement};
 use hansa_consistency::quorum::majority;
-use hansa_consistency::unstable::availability::{Feature as Rule, Reach, Requirement};
 
 use super::feature::{Outcome, unless};
 use super::outage::{CountsByRegion, Outage};

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use hansa_node::access::GrantLevel;
-use hansa_node::unstable::Verb;
+use hansa_node::access::{GrantLevel, Verb};
 
 pub(crate) const ACCESS_HELP: &str = r#"Access rules are defined in a TOML file, such as this access.toml:
   [[roles.shop]]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use hansa_node::access::{Rules, User};
 use hansa_node::audit::timestamp;
-use hansa_node::unstable::{Rules, User};
 use serde_json::json;
 
 use crate::terminal::exit::Failure;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use hansa_client::Admin;
 use hansa_client::admin::KeyspaceInfo;
-use hansa_node::access::ROOT;
+use hansa_node::access::{Grant, Need, ROOT, Rules, User, Verb};
 use hansa_node::settings::Names;
-use hansa_node::unstable::{Grant, Need, Rules, User, Verb};
 use serde::Serialize;
 use serde_json::{Value as Json, json};
 

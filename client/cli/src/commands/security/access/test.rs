@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use hansa_node::access::ROOT;
+use hansa_node::access::{Grant, Need, ROOT, Rules, User, Verb};
 use hansa_node::settings::Names;
-use hansa_node::unstable::{Grant, Need, Rules, User, Verb};
 use serde_json::json;
 
 use super::args::TestArgs;

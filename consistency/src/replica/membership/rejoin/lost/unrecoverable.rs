@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::capability::Capability;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
@@ -19,8 +20,7 @@ use crate::replica::Replica;
 use crate::replica::shard::Shard;
 use crate::replica::step::Step;
 use crate::replica::stored::read_named;
-use crate::request::Level;
-use crate::unstable::{Capability, KEYSPACE_LOST, Reason, Refusal, Request};
+use crate::request::{KEYSPACE_LOST, Level, Reason, Refusal, Request};
 use crate::version::Origin;
 
 /// The shards that are recorded as unrecoverable. For each shard, a flag shows whether any data of its keyspace survived.

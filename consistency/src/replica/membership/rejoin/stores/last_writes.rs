@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
@@ -17,7 +18,6 @@ use crate::replica::Replica;
 use crate::replica::shard::LogStates;
 use crate::replica::step::Step;
 use crate::replica::stored::{read_meta, read_named};
-use crate::unstable::Capability;
 
 /// The newest entries that a node wrote to its previous store.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

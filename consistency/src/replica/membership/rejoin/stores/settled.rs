@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::eviction::Renewed;
@@ -30,7 +31,6 @@ use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
 use crate::replica::step::Step;
-use crate::unstable::Capability;
 
 /// The nodes that all replicas have reported as settled.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use axum::Router;
 use axum::routing::post;
 use hansa_client::{Changes, Consumer};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;

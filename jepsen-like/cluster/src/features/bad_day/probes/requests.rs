@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use hansa_client::Consistency::{self, Bounded, Eventual, Strong};
 use hansa_client::{Atomic, Call, Client, Field, IndexQuery, Transact, Written};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use serde_json::{Value, json};
 
 use super::{

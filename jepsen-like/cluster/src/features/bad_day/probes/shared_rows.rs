@@ -16,7 +16,7 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use hansa_client::Consistency::{Eventual, Strong};
 use hansa_client::{Error, Session};
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

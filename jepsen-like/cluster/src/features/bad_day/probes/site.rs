@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use anyhow::{Context as _, Result, ensure};
 use hansa_client::Client;
 use hansa_client::Consistency::Eventual;
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 
 use super::{Place, Probes, SHARDS, Task, value};
 use crate::cluster::site::Site;

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::future::try_join_all;
-use hansa_consistency::unstable::availability::Feature;
+use hansa_consistency::availability::Feature;
 use serde_json::{Value, json};
 
 use super::{PLACES, Place, Probes, SHARDS, Task};

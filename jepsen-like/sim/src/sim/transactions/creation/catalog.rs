@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hansa_consistency::configuration::{Change, Configuration, Placement};
+use hansa_consistency::index::{IndexId, ListedUnique, UniqueIndex};
 use hansa_consistency::key::{NodeId, ShardId};
 use hansa_consistency::topology::Mixing;
-use hansa_consistency::unstable::index::{IndexId, ListedUnique, UniqueIndex};
 
 use crate::sim::node::Node;
 use crate::sim::transactions::unique::{KEYSPACE, definition};

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row, prefix_end};
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _, Write};
 use hansa_consistency::record::{Entry, Record};
 use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::request::Command;
 use hansa_consistency::topology::Topology;
-use hansa_consistency::unstable::{Command, Event};
 use hansa_consistency::version::Ballot;
 
 use super::catalog::{Catalog, configuration_of, is_excluded, is_strong_only, placement};

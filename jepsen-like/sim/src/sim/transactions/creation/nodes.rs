@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::configuration::{Change, Configuration, Proposal};
-use hansa_consistency::key::{NodeId, Row};
-use hansa_consistency::unstable::index::{
+use hansa_consistency::durability::DiskProgress as _;
+use hansa_consistency::event::Event;
+use hansa_consistency::index::{
     BarrierGoal, BarrierReport, IndexList, awaited_nodes, unchecked_rows,
 };
-use hansa_consistency::unstable::{DiskProgress as _, Event, Reason};
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::request::Reason;
 
 use super::Creation;
 use super::catalog::{Catalog, Check, configuration_of, holders};

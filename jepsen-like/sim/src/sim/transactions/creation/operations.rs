@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::index::UniqueIndex;
 use hansa_consistency::key::{Row, ShardId, key_prefix, prefix_end};
 use hansa_consistency::record::RequestId;
-use hansa_consistency::request::{Applied, Found, Level};
-use hansa_consistency::unstable::index::UniqueIndex;
-use hansa_consistency::unstable::transaction::{Call, Committed, Failed, Item, ItemChange};
-use hansa_consistency::unstable::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
+use hansa_consistency::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
+};
+use hansa_consistency::transaction::{Call, Committed, Failed, Item, ItemChange};
 
 use super::Creation;
 use super::catalog::{Catalog, configuration_of};

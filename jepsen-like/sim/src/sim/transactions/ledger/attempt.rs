@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::transaction::{Intent, Prepare, TransactionId, TransactionTag};
+use hansa_consistency::transaction::{Intent, Prepare, TransactionId, TransactionTag};
 use hansa_consistency::value::State;
 
 /// A call that takes part in an attempt.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
-use hansa_consistency::unstable::Reason;
+use hansa_consistency::request::Reason;
 use hansa_consistency::version::Stamp;
 
 use super::{Kind, Operation, Regional, Status, parse_value};

@@ -19,7 +19,7 @@ use std::ops::RangeInclusive;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
 use hansa_consistency::limits::CLOCKS_APART_MAX_MS;
-use hansa_consistency::unstable::transaction::{Observed, Verdict};
+use hansa_consistency::transaction::{Observed, Verdict};
 
 use super::{Action, Unique, field_of};
 use crate::sim::transactions::clients::ClientRequest;

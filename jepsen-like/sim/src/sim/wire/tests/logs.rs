@@ -2,10 +2,9 @@ use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Append, Heartbeat, Prefix, Run, Statement};
+use hansa_consistency::message::{Append, Heartbeat, Message, Prefix, Run, Statement};
 use hansa_consistency::record::Entry;
 use hansa_consistency::session::Context;
-use hansa_consistency::unstable::Message;
 use hansa_jepsen_check::nemesis::Data;
 
 use super::{Cluster, SHARD, heartbeat, origin};

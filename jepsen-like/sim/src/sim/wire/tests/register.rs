@@ -2,10 +2,11 @@ use std::sync::Arc;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-use hansa_consistency::message::{Page, Transfer, Vote, Voted};
-use hansa_consistency::register::{Promise, Promises, ReadAnswer, StrongValue, Watermark};
+use hansa_consistency::message::{Delegate, Delegated, Message, Page, Transfer, Vote, Voted};
+use hansa_consistency::register::{
+    Executed, Promise, Promises, ReadAnswer, StrongValue, Watermark,
+};
 use hansa_consistency::tombstone::{Collect, Step, Tombstone};
-use hansa_consistency::unstable::{Delegate, Delegated, Executed, Message};
 use hansa_consistency::version::{Ballot, ShardEpoch};
 use hansa_jepsen_check::nemesis::Data;
 

@@ -2,8 +2,7 @@ use std::sync::Arc;
 
 use hansa_consistency::configuration::{Chain, Configuration};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::{Heartbeat, SealStep, Sealing, Tail};
-use hansa_consistency::unstable::Message;
+use hansa_consistency::message::{Heartbeat, Message, SealStep, Sealing, Tail};
 
 use super::{Cluster, SHARD, ballot, heartbeat, origin, topology};
 

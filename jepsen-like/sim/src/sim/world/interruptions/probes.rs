@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::Vote;
-use hansa_consistency::unstable::{Delegated, Envelope, Executed, Message};
+use hansa_consistency::message::{Delegated, Envelope, Message, Vote};
+use hansa_consistency::register::Executed;
 use hansa_consistency::version::{Ballot, Origin};
 
 /// The number of a node's last promises that are probed after each restart. It exceeds the promises that a node sends between two syncs.

@@ -1,7 +1,7 @@
 //! The sequence numbers and iterators of logged shards. Both are valid on every node, because a stable change stream is the same everywhere.
 
 use hansa_consistency::clock::Hlc;
-use hansa_node::unstable::endpoint::LoggedValue;
+use hansa_node::endpoint::LoggedValue;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::STREAM_ROW_RECORDS_MAX;

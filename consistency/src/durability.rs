@@ -19,8 +19,11 @@
 //!   sequence file has reached that write.
 //! - A relayed message leaves immediately, because it depends only on the store of its original sender.
 
-use super::dependency::{Dependency, dependency_of};
-use super::{Effect, Envelope, Message};
+mod dependency;
+
+use self::dependency::{Dependency, dependency_of};
+use crate::effect::Effect;
+use crate::message::{Envelope, Message};
 use crate::mutants::{Mutant, Rules};
 
 /// How far the caller's disk has caught up with the replica.

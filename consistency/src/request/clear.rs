@@ -12,11 +12,12 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Command, Reason, Refusal, Reply, Request, Scan};
 use crate::key::{Row, prefix_end};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, SCAN_ROWS_MAX};
 use crate::mutants::{Mutant, Rules};
-use crate::request::{Applied, Found, Level};
+use crate::request::{
+    Answer, Applied, Command, Found, Level, Reason, Refusal, Reply, Request, Scan,
+};
 use crate::session::Context;
 use crate::topology::ValueType;
 

@@ -24,10 +24,10 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Decoded, Decoder, Encoder};
 use crate::key::Row;
 use crate::limits::{REQUEST_ID_CACHE_BYTES, REQUEST_ID_LINK_BYTES_MIN, REQUEST_IDS_PER_PAGE};
+use crate::message::Message;
 use crate::register::StrongValue;
 use crate::register::strong_value::put_each;
 use crate::register::strong_value::request_ids::{Remembered, RequestIds, TableCache};
-use crate::unstable::Message;
 
 /// A table of request IDs that was taken out of a message.
 #[derive(Debug)]

@@ -8,17 +8,13 @@ use crate::clock::Hlc;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Handover, Heartbeat, Page, Readmit, Repair, Run, SealStep, Sealing, Snapshot, Transfer,
-    Vote,
+    Append, Delegate, Delegated, Envelope, Handover, Heartbeat, History, HistoryPage, Message,
+    Page, Readmit, Repair, Run, SealStep, Sealing, Snapshot, Transfer, Vote,
 };
-use crate::register::{Promise, Promises, ReadAnswer};
-use crate::request::Level;
+use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
+use crate::request::{Command, Level, Reason, Refusal, Request};
 use crate::roster::Decree;
 use crate::tombstone::{Collect, Collected, Step};
-use crate::unstable::{
-    Batch, Combined, Command, Delegate, Delegated, Envelope, Executed, History, HistoryPage,
-    Message, Reason, Refusal, Request,
-};
 use crate::version::{Ballot, Origin, ShardEpoch};
 use bytes::Bytes;
 
@@ -158,7 +154,7 @@ fn relayed() -> Message {
 fn next(message: &Message) -> Option<Message> {
     let (vote, ballot, origin, shard) = (vote(), Ballot::ZERO, ORIGIN, SHARD);
     Some(match message {
-        Message::Heartbeat(_) => Message::Progress(crate::unstable::Progress::default()),
+        Message::Heartbeat(_) => Message::Progress(crate::message::Progress::default()),
         Message::Progress(_) => append(),
         Message::Append(_) => Message::Committed {
             shard,
@@ -340,7 +336,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             step: SealStep::Promised,
             tails: Vec::new(),
         }),
-        Message::Seal(_) => Message::RangeReport(crate::unstable::range::RangeReport {
+        Message::Seal(_) => Message::RangeReport(crate::message::range::RangeReport {
             round: 1,
             keyspace: SHARD.keyspace,
             shards: vec![SHARD],

@@ -7,11 +7,10 @@
 
 use bytes::Bytes;
 
-use super::Message;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::ShardId;
-use crate::message::{Fetch, Need, Page, Prefix, Transfer, Votes};
+use crate::message::{Fetch, Message, Need, Page, Prefix, Transfer, Votes};
 use crate::version::{Origin, Seq, ShardEpoch};
 
 /// The round number of a [`Fetch`] or [`Page`] that encodes a history message.

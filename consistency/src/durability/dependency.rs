@@ -7,9 +7,8 @@
 //! The *store sequence* is a counter that increases as the node writes. The *sequence file* holds a copy of it outside the store, which
 //! reveals a store that has lost its newest writes. `durability.rs` applies the classification, and `dependency/kinds.rs` tests it.
 
-use crate::message::Transfer;
-use crate::request::Level;
-use crate::unstable::{Answer, History, Message, Refusal, Reply};
+use crate::message::{History, Message, Transfer};
+use crate::request::{Answer, Level, Refusal, Reply};
 
 /// The state that must be durable before a message leaves, provided that its step wrote nothing and read no
 /// pending write.

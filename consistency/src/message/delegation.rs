@@ -1,9 +1,8 @@
 //! The messages that let a replica in another region execute a *batch*, which is a list of strong operations on one row.
 
-use super::{Batch, Executed};
 use crate::key::NodeId;
 use crate::message::Vote;
-use crate::register::Promises;
+use crate::register::{Batch, Executed, Promises};
 use crate::version::Ballot;
 
 /// A batch of strong operations that travels along a route of replicas and collects their promises. The replica whose promise completes the

@@ -4,9 +4,9 @@
 //! The matches in this file have no wildcard, so a new message does not compile until it is classified here.
 
 use crate::key::{KeyspaceId, Row};
-use crate::message::Repair;
+use crate::message::{Message, Repair};
+use crate::request::{Answer, Command, Reply};
 use crate::roster::Decree;
-use crate::unstable::{Answer, Command, Message, Reply};
 
 type KeyspaceVisitor<'a> = dyn FnMut(KeyspaceId) + 'a;
 

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::BackgroundTask;
 use crate::configuration::{Configuration, Proposal};
 use crate::index::IndexList;
 use crate::key::{KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
 use crate::limits::batches::BatchSizes;
-use crate::unstable::{Envelope, Refusal, Request};
+use crate::message::Envelope;
+use crate::request::{Refusal, Request};
+use crate::task::BackgroundTask;
 use crate::version::ShardEpoch;
 
 /// An input of [`crate::replica::Replica::handle`].
@@ -36,7 +37,7 @@ pub enum Event {
     LinkUp(NodeId),
     /// The connection to a peer was lost.
     LinkDown(NodeId),
-    /// The time requested by the last [`crate::unstable::Effect::Wake`] has arrived.
+    /// The time requested by the last [`crate::effect::Effect::Wake`] has arrived.
     Tick,
     /// Run a background task that an earlier step returned. The effect is the same as if the task's timer had fired only now.
     Task(BackgroundTask),
@@ -81,7 +82,7 @@ pub enum Event {
     /// Ignored unless the clocks of a majority of regions are within [`CLOCK_JUMP_MS`](crate::limits::CLOCK_JUMP_MS) of the given time.
     ConfirmTime(u64),
     /// After this node's region was evicted, the caller has merged the writes that only the node's old store had, or found that there were
-    /// none. See [`Effect::Outdated`](crate::unstable::Effect::Outdated).
+    /// none. See [`Effect::Outdated`](crate::effect::Effect::Outdated).
     LateMerged,
     /// Every node has reported that it can read this stored format. This node's store permanently switches to the
     /// format.

@@ -116,7 +116,7 @@ impl Reason {
         Reason::ShuttingDown,
     ];
 
-    /// Whether a [`Command::Merge`](super::Command::Merge) that failed for this reason may succeed later. A node that returns from an
+    /// Whether a [`Command::Merge`](crate::request::Command::Merge) that failed for this reason may succeed later. A node that returns from an
     /// eviction uses this to decide whether to retry the merge of a write that only its old store had.
     pub fn may_pass_for_merge(self) -> bool {
         matches!(
@@ -145,14 +145,6 @@ impl Reason {
     /// Returns the released reason with this name.
     pub fn from_name(name: &str) -> Option<Reason> {
         Reason::ALL.into_iter().find(|it| it.name() == name)
-    }
-
-    /// Returns the reason of a released `Refusal`, which marks a lost keyspace with the released constant [`KEYSPACE_LOST`].
-    pub(crate) fn decode(name: &str, message: &str) -> Option<Reason> {
-        match Reason::from_name(name)? {
-            Reason::Damaged if message == KEYSPACE_LOST => Some(Reason::KeyspaceLost),
-            reason => Some(reason),
-        }
     }
 
     /// The stable name clients see.
@@ -213,7 +205,7 @@ impl Refusal {
         Refusal::not_applied(Reason::OutdatedPlan, message)
     }
 
-    /// Whether a write was not applied only because of its [`Request::catalog`](crate::unstable::Request::catalog). The caller should plan it
+    /// Whether a write was not applied only because of its [`Request::catalog`](crate::request::Request::catalog). The caller should plan it
     /// again under the newest catalog.
     pub fn is_outdated_plan(&self) -> bool {
         self.reason == Reason::OutdatedPlan && self.applied == Applied::No

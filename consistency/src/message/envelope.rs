@@ -19,19 +19,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::range::{RangeReport, RangeRequest};
-use super::{Batch, Combined, Delegate, Delegated, History, Refusal, Reply, Request};
-use crate::clock::Hlc;
+use crate::clock::{ClockReport, Hlc};
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
+use crate::message::range::{RangeReport, RangeRequest};
 use crate::message::{
-    Append, Handover, Heartbeat, Prefix, Readmit, Receiver, Repair, Run, Sealing, Snapshot,
-    Statement, Transfer, Vote,
+    Append, Delegate, Delegated, Handover, Heartbeat, History, Prefix, Readmit, Receiver, Repair,
+    Run, Sealing, Snapshot, Statement, Transfer, Vote,
 };
-use crate::register::{Promise, ReadAnswer, StrongValue};
+use crate::register::{Batch, Combined, Promise, ReadAnswer, StrongValue};
+use crate::request::{Refusal, Reply, Request};
 use crate::roster::{Decree, Version};
 use crate::tombstone::{Collect, Collected};
-use crate::unstable::ClockReport;
 use crate::version::{Ballot, Origin, Seq, ShardEpoch};
 
 /// A message, with the header fields that all messages have.

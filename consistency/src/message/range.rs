@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::{Command, Scan};
 use crate::clock::Hlc;
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::index::IndexQuery;
 use crate::key::{KeyRange, KeyspaceId, Order, Row, ShardId};
+use crate::request::{Command, Scan};
 use crate::session::Context;
 
 /// The bit in the encoded obstacle of a report that announces [`RangeReport::omitted`].
