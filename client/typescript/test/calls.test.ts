@@ -332,8 +332,7 @@ describe("cancellation", TIMEOUT, () => {
 describe("pages", TIMEOUT, () => {
   test("a count and a clear add up all pages", async (t) => {
     const [client, node] = await oneNode(t);
-    const first = (it: Request) =>
-      it.succeed({ count: 3n, deleted: 3n, nextPageToken: Buffer.from("next") });
+    const first = (it: Request) => it.succeed({ count: 3n, deleted: 3n, nextPageToken: Buffer.from("next") });
     const last = (it: Request) => it.succeed({ count: 4n, deleted: 4n });
     const requests = script(
       [node],
