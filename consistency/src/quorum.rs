@@ -9,9 +9,6 @@
 //! During rebalancing, [`Voters`] can be *joint*: a quorum must then contain a quorum of the old replicas and a quorum
 //! of the new replicas. A [`Tally`] records which nodes have voted, and counts each node once.
 
-#[cfg(feature = "mutants")]
-mod mutants;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

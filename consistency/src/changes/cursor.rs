@@ -79,22 +79,14 @@ impl Cursor {
     /// during the wait, but not the start of the store's history.
     #[doc(hidden)]
     pub fn before_wait(resolved: &Resolved, now: Now, waited: Duration) -> Cursor {
-        let rules = resolved.rules;
-        if rules.broken(Mutant::StreamStartsAfterWait) {
-            return Cursor::now(resolved);
-        }
         // The stable timestamp can be much older than the request, for example after a restart during a region's outage.
-        let end_ms = match rules.broken(Mutant::WaitCountsFromStableTime) {
-            true => resolved.times.newest().ms(),
-            false => now.wall_ms,
-        };
-        let start_ms = end_ms.saturating_sub(waited.as_millis() as u64 + STREAM_START_MARGIN_MS);
+        let start_ms = now
+            .wall_ms
+            .saturating_sub(waited.as_millis() as u64 + STREAM_START_MARGIN_MS);
         let cursor = Cursor::at(resolved, Hlc::from_ms(start_ms.max(1)));
         match cursor.predates_store(resolved) {
-            Some(oldest) if !rules.broken(Mutant::WaitReachesBeforeHorizon) => {
-                Cursor::at(resolved, Hlc(oldest.0 + 1))
-            }
-            _ => cursor,
+            Some(oldest) => Cursor::at(resolved, Hlc(oldest.0 + 1)),
+            None => cursor,
         }
     }
 

@@ -24,7 +24,6 @@ use bytes::Bytes;
 use super::{ChangeReader, ChangesError, Cursor, Kind, Page, RowChange, decode};
 use crate::clock::Hlc;
 use crate::key::{Row, ShardId};
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 use crate::replica::Resolved;
@@ -305,7 +304,7 @@ impl ChangeReader<'_> {
     /// expiries. `None` if the read can report all due expiries.
     pub(super) fn cut_for_expiries(&self, ends: &Ends) -> Result<Option<Hlc>, ChangesError> {
         let (since, forgotten) = (self.from.times.newest(), self.resolved.forgotten);
-        if since < forgotten && !self.resolved.rules.broken(Mutant::ForgottenEndsSkipped) {
+        if since < forgotten {
             return Err(ChangesError::TooOld { oldest: forgotten });
         }
         if !ends.serves(&self.from, self.resolved) {
@@ -342,8 +341,7 @@ impl ChangeReader<'_> {
             let Some(record) = self.record(&row)? else {
                 continue;
             };
-            let is_reported = next.has_told(&record.touched)
-                || self.resolved.rules.broken(Mutant::EndsBeforeTold);
+            let is_reported = next.has_told(&record.touched);
             if record.state.expires_at() == ends_at && is_reported {
                 let end = self.version(&row, &record.state, None, ends_at, until);
                 self.seen.pass(ends_at);

@@ -140,10 +140,7 @@ impl ChangeReader<'_> {
             transaction.is_none_or(|it| it.id.started <= entry.hlc) || rules.has_mutant(),
             "a transaction must start before its entries"
         );
-        let hlc = match transaction {
-            Some(_) if rules.broken(Mutant::RestoreByLogTime) => entry.hlc,
-            _ => entry.took_effect(),
-        };
+        let hlc = entry.took_effect();
         let row = change.row.parts().ok_or_else(|| Damaged {
             family: Family::Log,
             key: change.row.as_bytes().clone(),

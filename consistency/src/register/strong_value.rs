@@ -170,7 +170,7 @@ impl StrongValue {
             }
             none => *none = Some(state.clone()),
         }
-        self.locks.note_published(state, rules);
+        self.locks.note_published(state);
         if !rules.broken(Mutant::StrongValueWithoutDeps) {
             self.deps.join_causes(context);
         }

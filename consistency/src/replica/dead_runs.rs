@@ -14,7 +14,6 @@ use super::Replica;
 use super::summaries::{StoredRows, SummaryAudit};
 use crate::clock::Hlc;
 use crate::key::{Order, Row};
-use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::session::Context;
 
@@ -124,9 +123,6 @@ impl Replica {
         }
         let mut context = self.context_of(record);
         self.add_expiry_to_token(&mut context, Some(&record.state), at);
-        if self.rules.broken(Mutant::DeadRunNotInToken) {
-            context = Context::new();
-        }
         let since = match record.state.is_expired(at) {
             true => record.state.expires_at(),
             false => Hlc::ZERO,
@@ -163,9 +159,6 @@ impl Replica {
     /// Removes the key of a written row, or of one of its entries, from its runs. `record` is the row, if the caller has it. Removing a
     /// stored row or an entry needs no such call.
     pub(super) fn split_runs(&mut self, key: &[u8], record: Option<&Record>) {
-        if self.rules.broken(Mutant::DeadRunSurvivesWrite) {
-            return;
-        }
         let bytes_max = self.batches.dead_run_bytes;
         for runs in &mut self.dead_runs.0 {
             let Some(run) = runs.get(key) else {

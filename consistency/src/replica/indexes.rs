@@ -36,7 +36,7 @@ use crate::codec::Encode;
 use crate::index::{Index, IndexId, IndexList, IndexProgress, StoredIndex};
 use crate::key::{KeyspaceId, Row, ShardId};
 use crate::layout;
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
 
@@ -163,10 +163,7 @@ impl Indexes {
 
     /// Moves the backfills back to a damaged row that has missed a change. They wait there for its repair, so the indexes count as incomplete
     /// even after a restart.
-    pub(crate) fn rewind_to(&mut self, step: &mut Step<'_>, row: &Row, rules: Rules) {
-        if rules.broken(Mutant::MissedChangeLeavesIndexComplete) {
-            return;
-        }
+    pub(crate) fn rewind_to(&mut self, step: &mut Step<'_>, row: &Row) {
         let key = row.as_bytes();
         let has_passed = |it: &&StoredIndex| {
             !it.is_dropped && it.backfill.as_ref().is_none_or(|next| next > key)

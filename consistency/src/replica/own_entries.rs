@@ -111,7 +111,7 @@ impl OwnEntries {
         let changes = self.entries.values().flat_map(|it| &it.entry.changes);
         for change in changes.filter(|it| has_totals(it)) {
             let mut listed = self.totals_of(&change.row);
-            let is_included = listed.any(|(_, it)| !change.state.beyond(Some(&it.state)));
+            let is_included = listed.any(|it| !change.state.beyond(Some(&it.state)));
             audit.require(NAME, is_included, || {
                 format!("no listed change includes {change:?}")
             });
@@ -123,14 +123,10 @@ impl OwnEntries {
         self.entries.range(names).map(|(_, it)| &it.record)
     }
 
-    /// The uncommitted changes to a counter or a quota, without those that a later change includes. Each change comes
-    /// with its position in its entry.
-    pub(crate) fn totals_of<'a>(
-        &'a self,
-        row: &Row,
-    ) -> impl Iterator<Item = (usize, &'a Change)> + use<'a> {
+    /// The uncommitted changes to a counter or a quota, without those that a later change includes.
+    pub(crate) fn totals_of<'a>(&'a self, row: &Row) -> impl Iterator<Item = &'a Change> + use<'a> {
         let listed = self.totals.get(row).into_iter().flatten();
-        listed.filter_map(move |name| Some((name.1, change_at(&self.entries, *name)?)))
+        listed.filter_map(move |name| change_at(&self.entries, *name))
     }
 }
 
@@ -203,7 +199,7 @@ mod tests {
                 }
                 let row = row(1);
                 let all = entries.entries.values().flat_map(|it| &it.entry.changes);
-                let listed = entries.totals_of(&row).map(|(_, change)| change);
+                let listed = entries.totals_of(&row);
                 prop_assert_eq!(merged(listed), merged(all.filter(|it| it.row == row)));
             }
         }

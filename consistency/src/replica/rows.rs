@@ -36,8 +36,7 @@ impl Replica {
             .touched
             .newest()
             .max(Hlc(retired.0.saturating_add(1)));
-        (newest <= self.retired_in(row.shard()) || self.copy_has_settled(row, newest))
-            && !self.rules.broken(Mutant::CopyTakesForgotten)
+        newest <= self.retired_in(row.shard()) || self.copy_has_settled(row, newest)
     }
 
     /// Merges another replica's row into the local row, and returns whether its state changed. `retired` is the sender's watermark. A local
@@ -50,7 +49,7 @@ impl Replica {
         retired: Hlc,
     ) -> Result<bool, Damaged> {
         let before = self.record(step, row);
-        let before = before.inspect_err(|_| self.indexes.rewind_to(step, row, self.rules))?;
+        let before = before.inspect_err(|_| self.indexes.rewind_to(step, row))?;
         Ok(self.join_to(step, row, before, theirs, None, retired))
     }
 

@@ -64,8 +64,8 @@ pub fn awaiting_restore(keyspace: &str) -> String {
 /// The ID of a keyspace that was created with the ID `created`, after the restore with the ID `restore`, which is 0 if there was none.
 ///
 /// Two attempts to replace a cluster can have the same cluster ID and keyspace numbers, so only the restore distinguishes them.
-pub fn id_after_restore(created: u64, restore: u64, rules: Rules) -> u64 {
-    if restore == 0 || rules.broken(Mutant::RestoreKeepsKeyspaceId) {
+pub fn id_after_restore(created: u64, restore: u64) -> u64 {
+    if restore == 0 {
         return created;
     }
     xxh3_64_with_seed(&restore.to_le_bytes(), created).max(1)
@@ -99,7 +99,7 @@ pub fn combined(
     if existing().filter(has_finished).count() < records.len() {
         return existing().any(|it| it.is_merge).then_some(keyspace);
     }
-    keyspace.id = id_after_restore(created, first.id, rules);
+    keyspace.id = id_after_restore(created, first.id);
     keyspace.origin = KeyspaceOrigin::Resumed;
     for ((name, _), record) in records.iter().zip(existing()) {
         keyspace.finished_ms = keyspace.finished_ms.max(record.finished_ms);

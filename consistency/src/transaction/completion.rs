@@ -18,7 +18,6 @@ use super::{Abandoned, Host, IntentAnswer, IntentStep, TimeUnit, TransactionId};
 use crate::key::{KeyspaceId, Row};
 use crate::limits::DEADLINE_DEFAULT_MS;
 use crate::limits::transactions::HOT_INTENT_UNITS;
-use crate::mutants::Mutant;
 use crate::request::Refusal;
 use crate::session::Context;
 
@@ -98,12 +97,10 @@ impl<H: Host> Steps<'_, H> {
             )
             .await?;
         }
-        let is_prepared = !is_forgotten
-            && !found.contains(&IntentAnswer::Absent)
-            && !self.broken(Mutant::RecoveryAlwaysAborts);
+        let is_prepared = !is_forgotten && !found.contains(&IntentAnswer::Absent);
         let commit = committed || is_prepared;
         // Publish even after a decision, because the coordinator's entries may have been lost with its disk.
-        if commit && !self.broken(Mutant::RecoveryDoesNotPublish) {
+        if commit {
             self.publish_recovered(attempt.id, &rows, &found).await?;
         }
         let whole = Abandoned {
@@ -192,9 +189,6 @@ impl<H: Host> Steps<'_, H> {
         commit: bool,
     ) -> Result<Recovered, Refusal> {
         let record = from_ref(&attempt.record);
-        if commit && self.broken(Mutant::FinishBeforeDecide) {
-            self.each(&attempt.rows, attempt.finish(true)).await?;
-        }
         let decide = IntentStep::Decide {
             id: attempt.id,
             commit,
@@ -209,13 +203,10 @@ impl<H: Host> Steps<'_, H> {
                 ..
             })
         );
-        if commit && !has_published && !self.broken(Mutant::RecoveryDoesNotPublish) {
+        if commit && !has_published {
             // Another node has committed the attempt since the inspection, and may lose its entries.
             self.publish_recovered(attempt.id, &attempt.rows, &[])
                 .await?;
-        }
-        if self.broken(Mutant::RecordFinishedEarly) {
-            self.each(record, attempt.finish(commit)).await?;
         }
         let waits = |row: &Row| commit && !narrow.is_empty() && is_record(row);
         let (mut last, first): (Vec<Row>, Vec<Row>) = attempt.rows.iter().cloned().partition(waits);

@@ -38,7 +38,6 @@ use super::{
 };
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::request::{Applied, Refusal};
 
 /// Rounds of strong reads after which a group without writes claims its rows. The first round often fails only because the local
@@ -300,8 +299,7 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
     /// Leaves the priority of a failed group to the node's next group. `inherited` is the priority that it has taken.
     fn pass_on_priority(&mut self, inherited: Option<KeptPriority>) {
         let steps = &self.reader.steps;
-        let is_kept = !self.is_cancelled && !steps.broken(Mutant::RetryLosesPlace);
-        let Some(priority) = self.priority.filter(|_| is_kept) else {
+        let Some(priority) = self.priority.filter(|_| !self.is_cancelled) else {
             return;
         };
         let wasted_turns = inherited.map_or(0, |it| it.wasted_turns) + u32::from(!self.was_behind);
@@ -401,7 +399,6 @@ impl<'a, H: Host, M: Member> Coordinator<'a, H, M> {
         self.is_cancelled = !is_delivered && {
             let steps = self.steps();
             participant.call.deadline > steps.time_after(2)
-                && !steps.broken(Mutant::CancelledCallKeepsClaims)
         };
         if participant.call.needs_etags && (is_unknown || !is_delivered) {
             // A later attempt from the same source would replace the outcome that the retry looks up.

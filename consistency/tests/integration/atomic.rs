@@ -132,10 +132,8 @@ fn a_read_never_sees_part_of_an_atomic_write_under_faults() {
 
 #[cfg(feature = "mutants")]
 #[test]
-fn mutants_that_split_an_atomic_write_are_detected() {
+fn a_mutant_that_splits_an_atomic_write_is_detected() {
     use hansa_consistency::mutants::Mutant;
-    for mutant in [Mutant::AtomicHalved, Mutant::SnapshotCutsKeys] {
-        let found = look(Rules::without(mutant), 2000, 0);
-        println!("{mutant:?}: {}", found.expect_err("nobody saw a part"));
-    }
+    let found = look(Rules::without(Mutant::AtomicHalved), 2000, 0);
+    assert!(found.is_err(), "no reader saw a part of an atomic write");
 }

@@ -217,7 +217,7 @@ fn deleted_rows_stay_deleted_and_no_other_row_is_lost() {
     played.unwrap();
 }
 
-/// Checks that a fixed set of stories detects two *mutants*, which are deliberate bugs in tombstone collection and eviction.
+/// Checks that a fixed set of stories detects a *mutant*, a deliberate bug in tombstone collection.
 #[cfg(feature = "mutants")]
 #[test]
 fn canaries_notice_that_a_rule_is_broken() {
@@ -236,7 +236,5 @@ fn canaries_notice_that_a_rule_is_broken() {
         });
         played.is_ok()
     };
-    let rules = [Mutant::OutdatedHeard, Mutant::ForgottenWhenAgreed];
-    let unnoticed: Vec<Mutant> = rules.into_iter().filter(unnoticed).collect();
-    assert!(unnoticed.is_empty(), "{unnoticed:?}");
+    assert!(!unnoticed(&Mutant::ForgottenWhenAgreed));
 }

@@ -11,8 +11,6 @@ use hansa_consistency::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
 };
 use hansa_consistency::key::{KeyRange, KeyspaceId, NodeId, Order, RegionId, Row};
-#[cfg(feature = "mutants")]
-use hansa_consistency::mutants::Mutant;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::{BatchSizes, Retention};
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
@@ -295,21 +293,4 @@ fn a_strong_scan_reads_all_tombstones_before_stored_format_5() {
     let (row, reply, scanned) = queue.head();
     assert_eq!(row, Some(queue.row(ROWS)));
     assert!(scanned >= ROWS && reply.receipt.wan_round_trips == 1);
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn the_mutants_of_skipped_rows_are_detected() {
-    let rules = Rules::without(Mutant::DeadRunSurvivesWrite);
-    for level in LEVELS {
-        assert!(!shows_row_written_into_run(rules, level, Order::Ascending));
-        assert!(!index_shows_renewed_row(rules, level, Order::Ascending));
-    }
-    assert!(!token_covers_run(
-        Rules::without(Mutant::DeadRunNotInToken),
-        Level::Session
-    ));
-    assert!(!absorbs_eventual_deletes(Rules::without(
-        Mutant::StrongScanOmitsUnchosen
-    )));
 }

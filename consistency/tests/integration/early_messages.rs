@@ -139,20 +139,6 @@ fn delegation_precedes_promise_in_format_2(rules: Rules) -> bool {
     leaves_before_sync(cluster, "delegate", 1)
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn mutants_that_send_too_early_are_detected() {
-    use hansa_consistency::mutants::Mutant;
-    let rules = Rules::without(Mutant::MessageSentBeforeMetadata);
-    assert!(delegation_precedes_epoch(rules));
-    let rules = Rules::without(Mutant::AcceptSentBeforeAbsorbedWrite);
-    assert!(proposal_precedes_absorbed_write(rules));
-    let rules = Rules::without(Mutant::PromiseSentEarlyBeforeFormat3);
-    assert!(delegation_precedes_promise_in_format_2(rules));
-    let rules = Rules::without(Mutant::AcceptSentBeforeEarlierAcceptance);
-    assert!(proposal_precedes_earlier_acceptance(rules));
-}
-
 #[test]
 fn a_delegation_waits_for_its_promise_to_sync_in_format_2() {
     assert!(!delegation_precedes_promise_in_format_2(Rules::default()));

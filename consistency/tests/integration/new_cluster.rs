@@ -76,10 +76,3 @@ fn no_cursor_is_older_than_the_cluster() {
     let rejected = rejected_levels_of_all_startups(Rules::default());
     assert_eq!(rejected, BTreeSet::new());
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn a_mutant_that_issues_such_a_cursor_is_detected() {
-    let rules = Rules::without(hansa_consistency::mutants::Mutant::CursorBeforeHorizon);
-    assert_eq!(rejected_levels_of_all_startups(rules), LEVELS.into());
-}

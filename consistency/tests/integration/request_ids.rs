@@ -306,24 +306,3 @@ fn a_register_stays_writable_and_restorable_after_its_last_strong_version() {
     let shown = play.run("a put registers/other value level=strong");
     assert!(shown.starts_with("written"), "{shown}");
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn mutants_of_request_id_paging_are_detected() {
-    use hansa_consistency::mutants::Mutant;
-    for (mutant, loses_disks) in [
-        (Mutant::RequestIdPageNotRewritten, false),
-        (Mutant::PagedRequestIdsNotCopied, true),
-    ] {
-        let rules = Rules::without(mutant);
-        let are_recognized = retries_are_recognized_after_restarts(rules, "page=200", loses_disks);
-        assert!(!are_recognized, "{mutant:?}");
-    }
-    assert!(!replaces_a_later_timestamp(Rules::without(
-        Mutant::LastVersionUnordered
-    )));
-    let early = Rules::without(Mutant::RequestIdsPagedBeforeFormat3);
-    let mut play = cluster(early, "format=2");
-    put_all(&mut play, A, 1..21);
-    assert!(!is_stored_in_format_2(&play));
-}

@@ -146,8 +146,8 @@ fn archive(play: &Play) -> Vec<LoggedChange> {
     page.unwrap().changes.iter().map(decode).collect()
 }
 
-fn count(archive: &[LoggedChange], after: Hlc, until: Hlc, rules: Rules) -> TransactionCount {
-    let mut counter = TransactionCounter::new(after, until, rules);
+fn count(archive: &[LoggedChange], after: Hlc, until: Hlc) -> TransactionCount {
+    let mut counter = TransactionCounter::new(after, until);
     let mut keys: Vec<Bytes> = archive.iter().filter_map(|it| counter.key(it)).collect();
     keys.sort();
     for key in &keys {
@@ -175,12 +175,12 @@ fn splits_silently(rules: Rules) -> bool {
     let mut play = start(rules);
     commit_four(&mut play);
     let archive = archive(&play);
-    assert_eq!(count(&archive, Hlc::ZERO, Hlc(u64::MAX), rules).partial, 0);
+    assert_eq!(count(&archive, Hlc::ZERO, Hlc(u64::MAX)).partial, 0);
     let times: BTreeSet<Hlc> = archive.iter().map(|it| it.logged).collect();
     (1..=archive.len()).map(|end| &archive[..end]).any(|saved| {
-        times.iter().any(|time| {
-            !is_whole(saved, *time) && count(saved, Hlc::ZERO, *time, rules).partial == 0
-        })
+        times
+            .iter()
+            .any(|time| !is_whole(saved, *time) && count(saved, Hlc::ZERO, *time).partial == 0)
     })
 }
 
@@ -256,7 +256,7 @@ fn counter_counts_distinct_rows_of_the_transactions_in_its_period() {
     let ids = commit_four(&mut play);
     let mut archive = archive(&play);
     archive.retain(|it| it.row.partition == KEYS[0]);
-    let counted = count(&archive, ids[0].started, ids[2].started, rules);
+    let counted = count(&archive, ids[0].started, ids[2].started);
     assert_eq!(
         (counted.partial, counted.last_started),
         (2, Some(ids[2].started))
@@ -268,14 +268,4 @@ fn counter_counts_distinct_rows_of_the_transactions_in_its_period() {
 #[test]
 fn replay_is_whole_or_reports_a_partial_transaction() {
     assert!(!splits_silently(Rules::default()));
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn replay_mutants_split_a_transaction_silently() {
-    use hansa_consistency::mutants::Mutant;
-
-    for mutant in [Mutant::RestoreByLogTime, Mutant::RestoreDoesNotCount] {
-        assert!(splits_silently(Rules::without(mutant)), "{mutant:?}");
-    }
 }

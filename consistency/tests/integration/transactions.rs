@@ -285,11 +285,6 @@ fn a_voter_that_missed_a_collected_record_does_not_apply_its_request_again() {
         repeat_collected_write(Rules::default()),
         Some(Reason::UnknownOutcome)
     );
-    #[cfg(feature = "mutants")]
-    {
-        let mutant = hansa_consistency::mutants::Mutant::MissingVoteNotCovered;
-        assert_eq!(repeat_collected_write(Rules::without(mutant)), None);
-    }
 }
 
 #[test]

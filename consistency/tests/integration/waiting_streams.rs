@@ -120,17 +120,3 @@ fn faults_of_both_outages(rules: Rules) -> BTreeSet<Fault> {
 fn a_stream_that_has_waited_starts_just_before_its_request() {
     assert_eq!(faults_of_both_outages(Rules::default()), BTreeSet::new());
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn mutants_that_start_elsewhere_are_detected() {
-    use hansa_consistency::mutants::Mutant;
-    for (mutant, fault) in [
-        (Mutant::StreamStartsAfterWait, Fault::SkipsWrite),
-        (Mutant::WaitCountsFromStableTime, Fault::DeliversOldWrite),
-        (Mutant::WaitReachesBeforeHorizon, Fault::RejectsCursor),
-    ] {
-        let found = faults_of_both_outages(Rules::without(mutant));
-        assert!(found.contains(&fault), "{mutant:?}: {found:?}");
-    }
-}

@@ -12,7 +12,6 @@ use std::path::Path;
 use anyhow::ensure;
 use hansa_consistency::changes::{TransactionCount, TransactionCounter};
 use hansa_consistency::clock::Hlc;
-use hansa_consistency::mutants::Rules;
 
 use super::spool::Sorter;
 use crate::archive::calendar::Calendar;
@@ -50,7 +49,7 @@ async fn count_rows(
     if point.chain.last_transaction_ms <= after_ms {
         return Ok(TransactionCount::default());
     }
-    let mut counter = TransactionCounter::new(end_of(after_ms), end_of(until_ms), Rules::default());
+    let mut counter = TransactionCounter::new(end_of(after_ms), end_of(until_ms));
     let (mut pages, mut sorter) = (archive.changes(point, until_ms)?, Sorter::new(temporary));
     while let Some((_, changes)) = pages.next().await? {
         for key in changes.iter().filter_map(|it| counter.key(it)) {

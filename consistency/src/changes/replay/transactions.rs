@@ -9,7 +9,6 @@ use bytes::Bytes;
 use super::LoggedChange;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encoder};
-use crate::mutants::{Mutant, Rules};
 use crate::transaction::TransactionTag;
 
 /// The transactions in the changes of one keyspace.
@@ -30,7 +29,6 @@ pub struct TransactionCount {
 pub struct TransactionCounter {
     after: Hlc,
     until: Hlc,
-    rules: Rules,
     last_key: Bytes,
     /// The transaction of `last_key`, and the number of its rows so far.
     current: Option<(TransactionTag, u64)>,
@@ -42,11 +40,10 @@ impl TransactionCounter {
     ///
     /// The changes must include every entry after `after`. An earlier transaction cannot be counted, because some of its rows may be only in
     /// the full backup, which has no tags.
-    pub fn new(after: Hlc, until: Hlc, rules: Rules) -> TransactionCounter {
+    pub fn new(after: Hlc, until: Hlc) -> TransactionCounter {
         TransactionCounter {
             after,
             until,
-            rules,
             last_key: Bytes::new(),
             current: None,
             count: TransactionCount::default(),
@@ -101,7 +98,7 @@ impl TransactionCounter {
         };
         let (count, started) = (&mut self.count, tag.id.started);
         count.last_started = count.last_started.max(Some(started));
-        if found < u64::from(tag.rows) && !self.rules.broken(Mutant::RestoreDoesNotCount) {
+        if found < u64::from(tag.rows) {
             count.partial += 1;
             if count
                 .first_partial

@@ -216,7 +216,7 @@ impl StrongValue {
     pub(super) fn next_version(&self, index: u16, place: Place) -> u32 {
         let rules = place.rules;
         // Only timestamps order the writes of different regions.
-        if place.is_regional() && !rules.broken(Mutant::RegionalRaisesVersion) {
+        if place.is_regional() {
             return self.latest_version();
         }
         // Each operation of a batch takes its own version, because operations with the same version could overwrite each other. They share
@@ -236,7 +236,7 @@ impl StrongValue {
         if place.rules.broken(Mutant::GroupSharesDot) {
             index = 0;
         }
-        let added = || self.added_element((version, place.ballot, index), place.rules);
+        let added = || self.added_element((version, place.ballot, index));
         if let Some(change) = expiring::change(self.state.as_ref(), operation, added, place) {
             return change.ok();
         }
@@ -306,7 +306,7 @@ impl StrongValue {
             | Action::RemoveElement
             | Action::AddItem(_) => return None,
         };
-        let name = (Actor::Strong, self.sibling_number(version, rules));
+        let name = (Actor::Strong, self.sibling_number(version));
         Siblings::change(self.state.as_ref(), name, value, &seen).ok()
     }
 

@@ -7,38 +7,37 @@
 
 use super::{Place, StrongValue};
 use crate::clock::Hlc;
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::value::{Element, State, StrongDot};
 
 impl StrongValue {
     /// Returns the row's state if it has reached the highest strong version.
-    fn at_last_version(&self, rules: Rules) -> Option<&State> {
+    fn at_last_version(&self) -> Option<&State> {
         let is_last = |it: &&State| it.strong_version() == u32::MAX;
-        let state = self.state.as_ref().filter(is_last);
-        state.filter(|_| !rules.broken(Mutant::LastVersionUnordered))
+        self.state.as_ref().filter(is_last)
     }
 
     /// The timestamp of the next write to a register. A regional write does not raise the version either.
     pub(super) fn register_time(&self, place: Place) -> Hlc {
         let is_regional = place.is_regional() && !place.rules.broken(Mutant::RegionalKeepsClock);
         let regional = self.state.as_ref().filter(|_| is_regional);
-        match regional.or(self.at_last_version(place.rules)) {
+        match regional.or(self.at_last_version()) {
             Some(State::Register(it)) => place.hlc.max(Hlc(it.marker.hlc.0.saturating_add(1))),
             _ => place.hlc,
         }
     }
 
     /// The change that adds a set element. `dot` is the ID of the add, unless the row has reached the highest strong version.
-    pub(super) fn added_element(&self, dot: StrongDot, rules: Rules) -> Element {
-        match self.at_last_version(rules) {
+    pub(super) fn added_element(&self, dot: StrongDot) -> Element {
+        match self.at_last_version() {
             Some(State::Element(element)) => element.added_after_last_version(),
             _ => Element::strongly_added(dot),
         }
     }
 
     /// The number in the ID of the next sibling. It is `version`, unless the row has reached the highest strong version.
-    pub(super) fn sibling_number(&self, version: u32, rules: Rules) -> u64 {
-        match self.at_last_version(rules) {
+    pub(super) fn sibling_number(&self, version: u32) -> u64 {
+        match self.at_last_version() {
             Some(State::Siblings(siblings)) => siblings.strong_number().saturating_add(1),
             _ => version.into(),
         }

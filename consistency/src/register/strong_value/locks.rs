@@ -51,7 +51,7 @@ impl Locks {
     }
 
     /// Marks the regional intent that has published this state as committed.
-    pub(super) fn note_published(&mut self, state: &State, rules: Rules) {
+    pub(super) fn note_published(&mut self, state: &State) {
         for intent in &mut self.intents {
             if let Some(stamp) = intent
                 .write
@@ -59,10 +59,7 @@ impl Locks {
                 .and_then(State::stamp)
                 .filter(|it| it.is_regional())
             {
-                intent.committed |= match rules.broken(Mutant::RemoteWriteSupersedesIntent) {
-                    true => state.stamp() >= Some(stamp),
-                    false => state.stamp() == Some(stamp),
-                };
+                intent.committed |= state.stamp() == Some(stamp);
             }
         }
     }
@@ -242,36 +239,32 @@ impl StrongValue {
                 }
                 // A rejection must be final, because the coordinator then aborts without a decision in the record.
                 if let Some(id) = operation.request
-                    && (is_prepared || !place.rules.broken(Mutant::RejectionNotRemembered))
+                    && is_prepared
                 {
                     self.remember(id, outcome.clone(), place);
                 }
                 return outcome;
             }
-            IntentStep::Inspect(id) if !place.rules.broken(Mutant::InspectDoesNotFence) => {
-                self.fence(*id, place);
-            }
-            IntentStep::Read | IntentStep::Inspect(_) | IntentStep::Publish(..) => {}
+            IntentStep::Inspect(id) => self.fence(*id, place),
+            IntentStep::Read | IntentStep::Publish(..) => {}
             IntentStep::Decide {
                 id,
                 commit,
                 published,
             } => {
                 self.deps.join_causes(published);
-                self.decide(*id, *commit, place.rules);
+                self.decide(*id, *commit);
             }
             IntentStep::Finish { id, commit, claim } => {
-                if self.finish(*id, *commit, place.rules)
+                if self.finish(*id, *commit)
                     && let Some(priority) = claim
                 {
                     self.locks.claim(*priority, operation, place);
                 }
             }
             IntentStep::Settle { id, published } => {
-                if !place.rules.broken(Mutant::MemberRecordLacksWrites) {
-                    self.deps.join_causes(published);
-                }
-                self.finish(*id, true, place.rules);
+                self.deps.join_causes(published);
+                self.finish(*id, true);
             }
             IntentStep::Withdraw(priority) => self.locks.withdraw(*priority),
             // An attempt does not start before its client's request ID was issued.
@@ -356,9 +349,6 @@ impl StrongValue {
     ) -> Vec<(TransactionTag, State)> {
         let mut states: Vec<(TransactionTag, State)> = Vec::new();
         for version in &prepare.versions {
-            if !states.is_empty() && place.rules.broken(Mutant::MembersShareVersion) {
-                self.strong_version -= 1;
-            }
             let ttl = Some(Duration::from_millis(version.ttl_ms)).filter(|it| !it.is_zero());
             let (tag, value) = (version.tag, version.value.clone());
             let mut state = self.reserve_state(tag, value, ttl.or(operation.ttl), index, place);
@@ -386,12 +376,12 @@ impl StrongValue {
         }
     }
 
-    fn decide(&mut self, id: TransactionId, commit: bool, rules: Rules) {
+    fn decide(&mut self, id: TransactionId, commit: bool) {
         let Some(at) = self.locks.position(id) else {
             return;
         };
         let intent = &mut self.locks.intents[at];
-        intent.committed = commit || (intent.committed && !rules.broken(Mutant::DecisionNotFinal));
+        intent.committed |= commit;
         if !intent.committed {
             self.locks.intents.remove(at);
         } else if let Some(state) = intent.write.clone() {
@@ -400,13 +390,12 @@ impl StrongValue {
     }
 
     /// Removes an attempt's intent, and returns whether the row had it.
-    fn finish(&mut self, id: TransactionId, commit: bool, rules: Rules) -> bool {
+    fn finish(&mut self, id: TransactionId, commit: bool) -> bool {
         let Some(at) = self.locks.position(id) else {
             return false;
         };
         // The published entry is not enough, because only one region may have stored it.
-        let merges = commit && !rules.broken(Mutant::FinishDoesNotMerge);
-        if let Some(state) = self.locks.intents.remove(at).write.filter(|_| merges) {
+        if let Some(state) = self.locks.intents.remove(at).write.filter(|_| commit) {
             self.merge(state);
         }
         true

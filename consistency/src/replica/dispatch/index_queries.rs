@@ -152,7 +152,7 @@ impl Replica {
         if !self.has_complete_index(query.index, shard) {
             return Err(Refusal::not_applied(Reason::IndexBuilding, BUILDING));
         }
-        match self.has_damaged_row(shard) && !self.rules.broken(Mutant::IndexIgnoresDamagedRow) {
+        match self.has_damaged_row(shard) {
             true => Err(Refusal::not_applied(Reason::Damaged, DAMAGED)),
             false => Ok(()),
         }
@@ -175,15 +175,9 @@ impl Replica {
             self.membership.hold_back(id);
             return self.set_timer(until, Timer::Answered);
         }
-        let checked = if self.rules.broken(Mutant::IndexWaitsForOneShard) {
-            1
-        } else {
-            usize::MAX
-        };
         let awaited = query
             .shards
             .iter()
-            .take(checked)
             .position(|it| !self.covers_for(now, id, *it));
         let (level, first) = (request.level, query.first_shard());
         // Without a quorum, a strong query fails at once instead of waiting for the session's writes.

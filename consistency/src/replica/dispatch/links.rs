@@ -11,7 +11,6 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::NodeId;
 use crate::message::{Envelope, Heartbeat, Message};
-use crate::mutants::Mutant;
 
 use crate::replica::Replica;
 use crate::replica::step::Step;
@@ -38,9 +37,7 @@ impl Replica {
         if envelope.start > peer.start {
             peer.begin_start(envelope.start);
             self.strong.forget_reserved_ballots();
-            if !self.rules.broken(Mutant::AcceptanceOutlivesStart) {
-                self.membership.on_peer_restart(envelope.from);
-            }
+            self.membership.on_peer_restart(envelope.from);
         }
         peer.last_message_at = Some(step.now.monotonic);
         let other = std::mem::replace(&mut peer.incarnation, envelope.incarnation);
@@ -199,7 +196,7 @@ impl Replica {
         }
         // The peer has started voting as a Paxos acceptor. Store its store sequence, so that this node recognizes an older copy of the
         // peer's disk even after a crash.
-        if newly_votes && !self.rules.broken(Mutant::WitnessForgets) {
+        if newly_votes {
             self.store_seen_of(step, from);
         }
         self.after_heartbeat(step, from, heartbeat);

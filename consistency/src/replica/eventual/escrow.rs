@@ -20,7 +20,6 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::SHARES_AGAIN_MS;
 use crate::message::Message;
-use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::{Change, Entry};
 use crate::request::{Command, Reason, Refusal};
@@ -105,9 +104,6 @@ impl Replica {
 
     /// The amount of a quota that this node may spend without contacting other nodes.
     pub(super) fn own_share(&self, row: &Row, quota: &Quota) -> u64 {
-        if self.rules.broken(Mutant::TakesForeignShares) {
-            return quota.share(|_| true);
-        }
         match self.membership.standing() {
             // This node replaced its store after an operator evicted its region, and has not yet merged the writes that only the old store
             // had. Those writes may have spent the old store's shares, so count only the shares of the current store, which has its own
@@ -118,9 +114,6 @@ impl Replica {
                 own.map(|origin| quota.share_of(*origin)).sum()
             }
             Standing::Voting => quota.share(|node| self.holder(row, node) == Some(self.me.node)),
-            Standing::Asking { .. } if self.rules.broken(Mutant::SharesTakenInDoubt) => {
-                quota.share(|node| node == self.me.node)
-            }
             // After a restart, peers have not yet confirmed that this store is complete. Earlier runs may have spent their shares in log
             // entries that the store has lost. Count only the share of the log that this run has started.
             Standing::Asking { .. } => {
@@ -141,7 +134,7 @@ impl Replica {
         origin: Origin,
     ) -> Result<Quota, Overflow> {
         let is_sure = self.votes() && !self.awaits_late_writes();
-        if is_sure && !self.rules.broken(Mutant::InheritedUnbooked) {
+        if is_sure {
             let stands_in = |node| self.holder(row, node) == Some(self.me.node);
             change.merge(&quota.inherited(origin, stands_in)?);
         }
@@ -297,10 +290,7 @@ impl Replica {
         };
         let share = self.own_share(&row, &quota);
         let theirs = quota.share(|node| self.holder(&row, node) == Some(from));
-        let mut granted = amount.min(share);
-        if self.rules.broken(Mutant::GivesWhatItLacks) {
-            granted = amount;
-        }
+        let granted = amount.min(share);
         let gift = granted + share.saturating_sub(granted).saturating_sub(theirs) / 2;
         debug_assert!(
             gift <= share || self.rules.has_mutant(),

@@ -72,10 +72,8 @@ impl Replica {
             },
             _ => answer_at(state, moment)?,
         };
-        let is_removed = |it: &Record| matches!(&it.state, State::Element(it) if !it.is_live());
         let mut seen = record
             .as_ref()
-            .filter(|it| !(self.rules.broken(Mutant::RemovedElementNotInToken) && is_removed(it)))
             .map_or_else(Context::new, |r| self.context_of(r));
         self.add_expiry_to_token(&mut seen, state, moment);
         Ok(self.local_reply(step, request, answer, &seen, row.shard()))
@@ -83,8 +81,7 @@ impl Replica {
 
     /// If a value has expired, adds its expiry time to the session token, so that the session also sees it as expired on other nodes.
     pub(crate) fn add_expiry_to_token(&self, seen: &mut Context, state: Option<&State>, at: Hlc) {
-        let expired = state.filter(|state| state.is_expired(at));
-        if let Some(state) = expired.filter(|_| !self.rules.broken(Mutant::ExpiryNotInToken)) {
+        if let Some(state) = state.filter(|state| state.is_expired(at)) {
             seen.pass(state.expires_at());
         }
     }
@@ -406,11 +403,7 @@ impl Replica {
                 hlc,
                 tag: Tag::Entry(dot),
             };
-            let write = State::written(stamp, value, self.lifetime_of(request));
-            if self.rules.broken(Mutant::LineageOmitted) {
-                return write;
-            }
-            write.over(before)
+            State::written(stamp, value, self.lifetime_of(request)).over(before)
         };
         let value_type = request
             .command
@@ -541,15 +534,7 @@ impl Replica {
                 State::Counter(counter) => Some(counter.totals(actor)),
                 _ => None,
             })
-            .fold(applied, |(up, down), (p, n)| {
-                if self.rules.broken(Mutant::LastUncommittedTotalsUsed) {
-                    return (p, n);
-                }
-                if self.rules.broken(Mutant::UncommittedDecrementsIgnored) {
-                    return (up.max(p), down);
-                }
-                (up.max(p), down.max(n))
-            })
+            .fold(applied, |(up, down), (p, n)| (up.max(p), down.max(n)))
     }
 
     /// The changes to a counter or a quota in this node's uncommitted log entries. A change contains running totals, so merging the
@@ -559,14 +544,9 @@ impl Replica {
         row: &'a Row,
     ) -> impl Iterator<Item = &'a Change> {
         let uncommitted = self.shards.get(&row.shard()).map(|held| &held.uncommitted);
-        let uncommitted = uncommitted.filter(|_| !self.rules.broken(Mutant::UncommittedNotCounted));
-        let changes = uncommitted
+        uncommitted
             .into_iter()
-            .flat_map(move |it| it.totals_of(row));
-        let only_first = self.rules.broken(Mutant::OnlyFirstUncommittedChangeSeen);
-        changes
-            .filter(move |(position, _)| *position == 0 || !only_first)
-            .map(|(_, change)| change)
+            .flat_map(move |it| it.totals_of(row))
     }
 
     pub(crate) fn next_seq(&self, shard: ShardId, origin: Origin) -> Seq {

@@ -9,7 +9,6 @@ use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::request::{Command, Reason, Refusal};
 use crate::value::{Element, State};
@@ -133,7 +132,6 @@ impl Replica {
                 if is_late
                     && (forgotten || here < was)
                     && was <= self.watermark_of(shard).strong_version
-                    && !self.rules.broken(Mutant::LateKeepsStrongVersion)
                 {
                     register.marker.strong_version = here;
                 }
@@ -182,9 +180,6 @@ impl Replica {
 
     /// Converts a row's state from `cluster` to its equivalent in this cluster.
     pub(crate) fn merged_here(&self, cluster: ClusterId, state: &State) -> State {
-        if self.rules.broken(Mutant::ForeignChainMerged) {
-            return state.clone().moved(cluster, cluster);
-        }
         state.clone().moved(cluster, self.topology.cluster)
     }
 }

@@ -52,9 +52,7 @@ impl Replica {
 
     /// Lets a mutant leave a scanned row out of the session token.
     pub(super) fn mutate_page_context(&self, context: Context, is_returned: bool) -> Context {
-        if self.rules.broken(Mutant::PageNotInToken)
-            || (!is_returned && self.rules.broken(Mutant::OmittedRowNotInToken))
-        {
+        if !is_returned && self.rules.broken(Mutant::OmittedRowNotInToken) {
             return Context::new();
         }
         context

@@ -15,7 +15,7 @@ use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{
     CLOCK_AHEAD_MAX_MS, FOREIGN_REQUEST_IDS_MAX, RECENT_ANSWERS_MAX, RECENT_SESSIONS_MAX,
 };
-use crate::mutants::{Mutant, Rules};
+use crate::mutants::Mutant;
 use crate::record::RequestId;
 use crate::request::{Answer, Level, Reason, Refusal, Reply, Request};
 use crate::session::Context;
@@ -197,18 +197,17 @@ impl RecentRequests {
 
     /// Removes a forwarded request that the other node has definitely rejected. The session's earlier requests stay marked as possibly
     /// accepted, because the table keeps only the latest request of each session and row, and the removed record represented them too.
-    pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId, rules: Rules) {
+    pub(crate) fn forget_elsewhere(&mut self, row: &Row, id: RequestId) {
         let key = (id.session, RowDigest::of(row));
         let elsewhere = |taken: &&AcceptedRequest| {
-            let has_retry = taken.forwarded.is_some_and(|it| it.has_retry)
-                && !rules.broken(Mutant::RejectedRetryForgetsFirstAttempt);
+            let has_retry = taken.forwarded.is_some_and(|it| it.has_retry);
             taken.id.seq == id.seq && taken.here.is_none() && !has_retry
         };
         let Some(id) = self.answers.get(&key).filter(elsewhere).map(|it| it.id) else {
             return;
         };
         self.answers.remove(&key);
-        if id.seq > 0 && !rules.broken(Mutant::RefusalForgetsEarlier) {
+        if id.seq > 0 {
             let seq = id.seq - 1;
             self.remember_elsewhere(key.1, RequestId { seq, ..id }, None);
         }
@@ -356,9 +355,7 @@ impl Replica {
             .recent
             .status_of(name, row, self.recall_watermark(request))
         {
-            RetryStatus::Here(..) if has_left && !self.rules.broken(Mutant::LeaverDisowns) => {
-                ACCEPTED_HERE
-            }
+            RetryStatus::Here(..) if has_left => ACCEPTED_HERE,
             RetryStatus::New | RetryStatus::Here(..) => return false,
             RetryStatus::Overtaken => OVERTAKEN,
             RetryStatus::Unclear(why) => why,
@@ -470,11 +467,8 @@ impl Replica {
             RetryStatus::New => Ok(None),
             RetryStatus::Overtaken => Err(unknown(OVERTAKEN)),
             RetryStatus::Unclear(why) => Err(unknown(why)),
-            RetryStatus::Here(dot, answer, mut context) => {
+            RetryStatus::Here(dot, answer, context) => {
                 step.note(Note::RequestRecalled);
-                if self.rules.broken(Mutant::RepeatNotInToken) {
-                    context = Context::new();
-                }
                 let reply = self.local_reply(step, request, answer, &context, shard);
                 Ok(Some((dot, reply)))
             }
@@ -491,7 +485,7 @@ impl Replica {
         let may_have_predecessor = self.eventual.recent.has_joined;
         let sure = (self.votes() && !may_have_predecessor) || request.retry_of.is_none();
         let recent = &self.eventual.recent;
-        if sure || self.rules.broken(Mutant::RetryTakenInDoubt) {
+        if sure {
             return recent.watermark;
         }
         recent.watermark.max(recent.unconfirmed_watermark)

@@ -186,13 +186,10 @@ impl Replica {
 
     /// Runs one step of a pass.
     pub(crate) fn continue_index_pass(&mut self, step: &mut Step<'_>, may_backfill: bool) {
-        let Some(mut page) = self.read_index_pass(step, may_backfill, true) else {
+        let Some(page) = self.read_index_pass(step, may_backfill, true) else {
             return;
         };
         let id = page.index;
-        if page.damage.is_none() && self.rules.broken(Mutant::IndexPassEndsAfterPage) {
-            page.next = None;
-        }
         if page.is_backfill {
             for entry in page.entries {
                 self.split_runs(&entry, None);

@@ -355,8 +355,7 @@ impl Replica {
         let held = self.shards.get(&shard);
         let is_applied =
             |(origin, seq): &(Origin, Seq)| held.is_some_and(|it| it.applied(*origin) >= *seq);
-        let has_requested =
-            requested.iter().any(is_applied) && !self.rules.broken(Mutant::OvertakenReplyEndsPulls);
+        let has_requested = requested.iter().any(is_applied);
         if more && (self.applied_in(shard) > before || has_requested) {
             self.pull(step, from, shard, pull.unwrap_or(PullPurpose::Repair));
         } else if whole && pull.is_some() {
@@ -380,7 +379,6 @@ impl Replica {
     /// Adopts each forwarded closed timestamp if this node has the entries that it depends on. Returns whether this node has
     /// the entries for all of them.
     pub(crate) fn adopt_statements(&mut self, shard: ShardId, statements: &[Statement]) -> bool {
-        let blind = self.rules.broken(Mutant::StatementWithoutRoster);
         let Some(held) = self.shards.get_mut(&shard) else {
             return true;
         };
@@ -389,8 +387,7 @@ impl Replica {
             let reached = |(origin, seq): &(Origin, Seq)| held.has(*origin, *seq);
             let reached = statement.ends.iter().all(reached);
             whole &= reached;
-            let believed =
-                reached && (blind || held.knows_roster(statement.node, statement.roster));
+            let believed = reached && held.knows_roster(statement.node, statement.roster);
             if believed && statement.node != self.me.node {
                 let known = held.relayed.entry(statement.node).or_default();
                 *known = (*known).max(statement.hlc);

@@ -135,7 +135,7 @@ impl Replica {
             && self.committers(shard).is_some_and(|it| it.has(node));
         // Push only after the region has confirmed that this node's store has not lost data. A store that was rolled back could resend
         // entries beyond the log ends that the region has decided, which could restore rows whose tombstones have been collected.
-        let is_sure = self.remembers_promises(shard) || self.rules.broken(Mutant::PushedInDoubt);
+        let is_sure = self.remembers_promises(shard);
         // Nothing is pushed between two terms.
         let Some(term) = self.open_term(shard).filter(|_| takes && is_sure) else {
             return;
@@ -271,7 +271,7 @@ impl Replica {
         upto: Seq,
     ) -> BTreeMap<Seq, Entry> {
         let dropped = self.take_uncommitted(shard, origin, upto);
-        if !dropped.is_empty() && !self.rules.broken(Mutant::PushesHideUnshipped) {
+        if !dropped.is_empty() {
             self.peers.values_mut().for_each(|it| it.skip_push());
         }
         dropped.into_iter().map(|it| (it.seq, it.entry)).collect()
@@ -382,10 +382,7 @@ impl Replica {
         let last = last_of(&run);
         // Use the message's `committed` field to decide whether the entries are committed. This node's own view of the replica set cannot
         // decide that, because the sender may use a different replica set during rebalancing.
-        let mut near = self.is_near(from) && committed < last;
-        if self.rules.broken(Mutant::PushTakenForCommitted) {
-            near = self.commits_for(shard, from);
-        }
+        let near = self.is_near(from) && committed < last;
         if near
             && !(self.commits_for(shard, from) && self.accepts_append(step, shard, origin, term))
         {
@@ -403,8 +400,7 @@ impl Replica {
         };
         let trusted = self.peers.get(&from).is_some_and(Peer::has_confirmed_logs);
         let known = held.knows_roster(from, roster);
-        let blind = self.rules.broken(Mutant::StatementWithoutRoster);
-        if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && (known || blind) {
+        if (trusted || self.rules.broken(Mutant::TrustsWhoeverStarts)) && known {
             held.learn_closed_timestamp(origin, last, &others);
         }
         let applied = held.applied(origin) >= last;
@@ -510,10 +506,8 @@ impl Replica {
     /// then does the node know that the entries are not void. This cannot be left to acknowledgements: if rebalancing has made this node
     /// the only replica in its region, none will arrive.
     pub(crate) fn commit_pending_entries(&mut self, step: &mut Step<'_>) {
-        if !self.rules.broken(Mutant::AloneUncommitted) {
-            for (shard, origin) in self.logs.uncommitted.logs() {
-                self.commit_held(step, shard, origin);
-            }
+        for (shard, origin) in self.logs.uncommitted.logs() {
+            self.commit_held(step, shard, origin);
         }
     }
 

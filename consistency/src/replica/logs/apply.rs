@@ -213,7 +213,7 @@ impl Replica {
             match step.take_row(&change.row) {
                 Ok(before) => self.apply_change(step, writer, entry, change, before),
                 Err(damage) => {
-                    self.indexes.rewind_to(step, &change.row, self.rules);
+                    self.indexes.rewind_to(step, &change.row);
                     self.handle_damage(step, damage);
                 }
             }

@@ -53,8 +53,7 @@ impl Replica {
         let voting = self.votes();
         let sure =
             self.logs.origins.is_fresh || (voting && !self.rules.broken(Mutant::LogEachStart));
-        let resumed = sure || self.rules.broken(Mutant::LogResumedInDoubt);
-        if let Some(origin) = self.logs.origins.all.last().filter(|_| resumed) {
+        if let Some(origin) = self.logs.origins.all.last().filter(|_| sure) {
             return *origin;
         }
         self.renew_origin(step)

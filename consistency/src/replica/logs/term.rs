@@ -123,7 +123,7 @@ impl Replica {
     /// terms, in which other replicas may have applied different entries at the same positions.
     pub(crate) fn may_be_void(&self, shard: ShardId, origin: Origin) -> bool {
         let is_sure = self.has_confirmed_logs(shard) || self.logs.fresh_origin() == Some(&origin);
-        !is_sure && self.committers(shard).is_some() && !self.rules.broken(Mutant::OwnVoidCommitted)
+        !is_sure && self.committers(shard).is_some()
     }
 
     /// Whether this node must not append to a shard, because it has lost data and its region has not yet decided where its logs end.

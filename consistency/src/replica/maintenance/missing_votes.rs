@@ -12,7 +12,6 @@ use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::layout;
-use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::Record;
 use crate::register::Watermark;
@@ -56,7 +55,6 @@ impl Replica {
         {
             if let Ok(Some(record)) = self.record(step, row)
                 && self.missing_vote(step, row, &record) == Some(*accepted)
-                && !self.rules.broken(Mutant::MissingVoteNotCovered)
             {
                 watermarks.slots.raise(&Watermark {
                     ballot: *accepted,

@@ -40,7 +40,6 @@ use crate::limits::{
     REPAIR_TRIES_MAX,
 };
 use crate::message::{Message, Repair, secret};
-use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::replica::maintenance::Maintenance;
 use crate::replica::step::Step;
@@ -923,12 +922,10 @@ impl Replica {
             return;
         };
         let is_old = retired < watermarks.gone || self.may_be_forgotten(&row, &record, retired);
-        if is_old && !self.rules.broken(Mutant::MendsForgotten) {
+        if is_old {
             // The sender may have read the row while it still had data that this replica has garbage-collected. Merging could restore that
             // data, so skip the row and compare the shard again later.
-            if !self.rules.broken(Mutant::RefusedForGood) {
-                self.compare_again(step.now.monotonic, from, shard);
-            }
+            self.compare_again(step.now.monotonic, from, shard);
             return self.align_watermarks(step, shard);
         }
         // The two rows are normally merged, because a disk fault may have affected either one. The sender's row replaces the local row only

@@ -278,9 +278,7 @@ impl Replica {
         // This is the leader's own agree phase. An operation in progress may still log a value from before the deletion, which would win
         // over the retired tombstones of the other replicas.
         let busy: BTreeSet<&Row> = self.strong.rows().collect();
-        let is_idle = |it: &Tombstone| {
-            !busy.contains(&it.row) || self.rules.broken(Mutant::LeaderCollectsBusyRow)
-        };
+        let is_idle = |it: &Tombstone| !busy.contains(&it.row);
         let same = tombstones.iter().map(is_idle).collect();
         let mut round = CollectionRound {
             kind,
@@ -435,8 +433,7 @@ impl Replica {
         if let Some(region) = apart {
             for ((it, same), ballot) in round.request.rows.iter().zip(&mut round.same).zip(ballots)
             {
-                *same &= round.regional.agrees(region, &it.row, *ballot)
-                    || self.rules.broken(Mutant::RegionalBallotsNotCompared);
+                *same &= round.regional.agrees(region, &it.row, *ballot);
             }
             // The other region repairs its own votes.
             behind.clear();
@@ -458,10 +455,9 @@ impl Replica {
     /// has also accepted a higher ballot since, it only repeats the request. Otherwise, two leaders could answer each other's proposals
     /// with new proposals, and never agree.
     fn propose_again(&mut self, step: &mut Step<'_>, kind: RoundKind, proposed: Vec<Tombstone>) {
-        let duels = self.rules.broken(Mutant::LeadersDuel);
         let has_moved = |proposed: &Tombstone| {
             let slot = self.load_slot(step, &proposed.row);
-            slot.is_ok_and(|slot| slot.accepted > proposed.accepted) && !duels
+            slot.is_ok_and(|slot| slot.accepted > proposed.accepted)
         };
         let (moved, same): (Vec<_>, Vec<_>) = proposed.into_iter().partition(has_moved);
         if !moved.is_empty() {
@@ -590,9 +586,7 @@ impl Replica {
         let is_internal = |it: &Tombstone| it.row.is_internal() && it.state != NO_STATE;
         // Another region's leader cannot repair this region's votes. It keeps retrying, so a replica that yielded to it would miss the
         // turns in which it could repair them.
-        let needs_own_turn = is_apart
-            && findings.iter().any(|it| it.0 == Finding::Ahead)
-            && !self.rules.broken(Mutant::YieldsToBlockedLeader);
+        let needs_own_turn = is_apart && findings.iter().any(|it| it.0 == Finding::Ahead);
         if request.step == CollectStep::Agree
             && request.rows.last().is_some_and(is_internal)
             && !needs_own_turn
@@ -608,7 +602,7 @@ impl Replica {
             self.retire(step, &agreed);
         } else {
             self.note_agreed(&agreed);
-            if !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyKeepsVote) {
+            if !self.serves(request.shard) {
                 self.drop_former_votes(step, &agreed);
             }
         }
@@ -638,16 +632,13 @@ impl Replica {
     ///   watermark. The peer takes it as proof that no collection up to that time will change the rows.
     fn is_overtaken(&self, request: &Collect) -> bool {
         let epoch = self.epoch_of(request.shard).unwrap_or_default();
-        (request.moment.0 < epoch.n && !self.rules.broken(Mutant::RetiredAfterHandover))
-            || (request.moment <= self.retired_in(request.shard)
-                && !self.rules.broken(Mutant::RetiredOutOfOrder))
+        request.moment.0 < epoch.n || request.moment <= self.retired_in(request.shard)
     }
 
     /// Whether the collection excludes exactly the replicas that this replica knows an operator has excluded, by evicting their region or
     /// by force-removing them.
     fn excludes_same_replicas(&self, request: &Collect) -> bool {
         request.without == self.outdated_in(request.shard)
-            || self.rules.broken(Mutant::EvictedAlone)
     }
 
     /// Whether this replica has applied every entry that any replica had logged in the agree phase.
@@ -729,14 +720,11 @@ impl Replica {
         let is_absent = record.as_ref().is_none_or(|it| it.retired)
             && slot.value.as_deref().is_none_or(is_ignored);
         // An empty slot leaves no retired row. A voter without that slot may never have had it, and must accept it to raise its watermark.
-        let gone = is_absent
-            && !young
-            && (has_state || self.rules.broken(Mutant::EmptySlotNotAcceptedByAll));
+        let gone = is_absent && !young && has_state;
         let missing = record
             .as_ref()
             .and_then(|it| self.missing_vote(step, &tombstone.row, it));
-        let is_read_only =
-            !self.serves(request.shard) && !self.rules.broken(Mutant::ReadOnlyAwaitsVote);
+        let is_read_only = !self.serves(request.shard);
         let finding = if record.as_ref().is_some_and(other) || (!gone && self.is_overtaken(request))
         {
             Finding::Other
@@ -764,7 +752,6 @@ impl Replica {
     /// Whether a slot has intents. Their transaction may be committed, and only the slot records that.
     fn has_locks(&self, slot: &Slot) -> bool {
         slot.value.as_ref().is_some_and(|it| it.has_intents())
-            && !self.rules.broken(Mutant::CollectsLockedRow)
     }
 
     /// Drops a read-only replica's slots for these rows, before any voter drops its slots. The read-only replica's slots may hold values

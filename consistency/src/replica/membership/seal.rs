@@ -257,8 +257,7 @@ impl Replica {
         // After a restart, do not seal while this node is still waiting for peers to confirm that its store has lost no data. A new term
         // would then put this node's uncommitted entries into a new log.
         let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
-            && now < self.membership.held_back.until
-            && !self.rules.broken(Mutant::LetInInDoubt);
+            && now < self.membership.held_back.until;
         if sealer.idle.get(&writer) == Some(&is_gone)
             || sealer.pauses.get(&writer).is_some_and(|it| now < *it)
             || is_in_doubt

@@ -256,7 +256,7 @@ impl Replica {
     }
 
     fn shares_registers(&self, shard: ShardId, peer: NodeId) -> bool {
-        !self.votes_apart(shard, peer) || self.rules.broken(Mutant::RemoteVotesCopied)
+        !self.votes_apart(shard, peer)
     }
 
     /// Whether the current fetch of a shard includes the votes of this peer.
@@ -270,7 +270,6 @@ impl Replica {
         let held = self.shards.get(&shard);
         held.is_some_and(|it| it.placement.takes_votes(self.me.node))
             && self.stage() == Some(Stage::Joint)
-            && !self.rules.broken(Mutant::VotesEmpty)
     }
 
     fn fetch_page(
@@ -383,7 +382,7 @@ impl Replica {
     fn on_last_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
         let are_votes = match self.is_lost() {
-            true => page.remains.is_some() && !self.rules.broken(Mutant::WatermarkNotRecovered),
+            true => page.remains.is_some(),
             false => self.stage() == Some(Stage::Joint),
         };
         if are_votes && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks) {

@@ -66,7 +66,7 @@ impl Replica {
             let writers = writers.map_or(&[][..], Vec::as_slice);
             // A force-removed node writes nothing more, so its successor need not wait for it.
             let active = || writers.iter().filter(|it| !self.is_outdated(**it));
-            if active().count() > 1 && !self.rules.broken(Mutant::SharedShardPassesWriter) {
+            if active().count() > 1 {
                 sharing.extend(active());
             }
             for writer in writers {

@@ -86,9 +86,7 @@ impl Replica {
         // Also store each peer's *store sequence*, the write counter that reveals whether the peer later restarts with older data. For a
         // peer that writes only to shards that this node does not hold, nothing else stores that counter, and this node may be the only one
         // that can detect the peer's data loss (`membership/rejoin/start.rs`).
-        if !self.rules.broken(Mutant::WitnessForgets) {
-            self.store_all_seen(step);
-        }
+        self.store_all_seen(step);
         self.store_vouched(step);
         self.store_mixing_progress(step);
         let known = |(node, peer): (&NodeId, &Peer)| {
@@ -225,7 +223,7 @@ impl Replica {
         };
         if let Some(echo) = heartbeat.echo {
             peer.take_echo(echo.ping, Duration::from_micros(echo.held_us), now);
-        } else if !self.rules.broken(Mutant::OutdatedEchoKept) {
+        } else {
             // Without an echo, the peer has forgotten this node's heartbeats, and would ignore a list of only the changes since one of
             // them. List all logs again.
             peer.forget_echo();

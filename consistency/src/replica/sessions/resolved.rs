@@ -211,9 +211,7 @@ impl Replica {
             resolved = self.stable(now, resolved, level);
         }
         // A horizon in the future comes from a wrong clock. Its readers must get an error, instead of waiting until that time.
-        if resolved.horizon <= self.clock.moment(now)
-            && !self.rules.broken(Mutant::CursorBeforeHorizon)
-        {
+        if resolved.horizon <= self.clock.moment(now) {
             resolved.clear_times_before_horizon();
         }
         Ok(resolved)

@@ -131,10 +131,7 @@ impl Time {
         now: Now,
     ) -> Time {
         let (wall, now) = (offset(now.wall_ms, now.monotonic), now.monotonic);
-        let mut agreed = offset(stored.agreed.ms(), now);
-        if rules.broken(Mutant::AgreedTimeForgotten) {
-            agreed = offset(0, now);
-        }
+        let agreed = offset(stored.agreed.ms(), now);
         let (due_ms, held_ms) = stored.schedule_ms;
         let mut time = Time {
             rules,
@@ -211,9 +208,7 @@ impl Time {
             self.merge_schedule(schedule, now);
         }
         self.survey = None;
-        if !self.rules.broken(Mutant::AgreedTimeKept) {
-            self.agree(offset(sent.agreed_ms, now) - ROUNDED, now);
-        }
+        self.agree(offset(sent.agreed_ms, now) - ROUNDED, now);
     }
 
     /// Takes the clock readings of a step, and returns the cluster time that the step uses.
@@ -261,7 +256,7 @@ impl Time {
         }
         let moved = (wall - self.wall).abs();
         let is_on_wall = self.time == self.wall && self.calendar == self.wall;
-        if is_on_wall && (moved <= APART_MAX || self.rules.broken(Mutant::LeapBelieved)) {
+        if is_on_wall && moved <= APART_MAX {
             self.time = wall;
         }
         self.wall = wall;
@@ -527,12 +522,8 @@ impl Time {
 
     /// The value for [`HeartbeatTime::report`].
     pub(crate) fn clock_report(&self, now: Duration) -> ClockReport {
-        let wall = match self.rules.broken(Mutant::TakenOverTold) {
-            true => self.time,
-            false => self.wall,
-        };
         ClockReport {
-            wall_ms: at(now, wall).wall_ms,
+            wall_ms: at(now, self.wall).wall_ms,
             is_established: self.is_established(),
             jump: self.jump_schedule(now),
         }

@@ -262,11 +262,10 @@ impl Replica {
             return true;
         };
         let (stage, context, moves) = (job.token_stage, &job.request.context, self.moves());
-        let is_held_to_it =
-            job.request.level != Level::Eventual && !self.rules.broken(Mutant::BareTokens);
+        let is_held_to_it = job.request.level != Level::Eventual;
         let is_early = stage > moves.since && is_held_to_it;
         let saw = |(region, at): (&RegionId, &u64)| stage < *at && context.get(*region) > Hlc::ZERO;
-        if moves.losses.iter().any(saw) && !self.rules.broken(Mutant::GivenUpUntold) {
+        if moves.losses.iter().any(saw) {
             let refusal = session_lost(context.clone());
             step.note(Note::SessionLost);
             self.finish(step, id, Err(refusal));
@@ -672,7 +671,7 @@ impl Replica {
             && let (Some(request), Some(row)) = (job.request.request_id, job.request.command.row())
         {
             let recent = self.eventual.recent_mut();
-            recent.forget_elsewhere(row, request, self.rules);
+            recent.forget_elsewhere(row, request);
         }
     }
 

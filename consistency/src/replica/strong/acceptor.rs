@@ -326,7 +326,7 @@ impl Replica {
     }
 
     pub(crate) fn is_reportable(&self, record: &Record) -> bool {
-        !record.retired || self.rules.broken(Mutant::RetiredTold)
+        !record.retired
     }
 
     fn on_prepare(&mut self, step: &mut Step<'_>, from: NodeId, vote: Vote, ballot: Ballot) {

@@ -198,7 +198,7 @@ impl Replica {
             it.placement.servers().contains(self.me.node)
                 || it.placement.stage() == Some(Stage::Moved)
         };
-        self.shards.get(&shard).is_none_or(writes) || self.rules.broken(Mutant::LogsBeforeServing)
+        self.shards.get(&shard).is_none_or(writes)
     }
 
     /// Appends a chosen value to the local log, and replies once the entry is durable. The session token of every reply covers the entry.

@@ -73,9 +73,7 @@ impl Replica {
             for id in self.void_batches(&row) {
                 self.finish(step, id, Err(Refusal::outdated_plan()));
             }
-            if !self.rules.broken(Mutant::ForwardedBatchPassesBarrier) {
-                self.return_batches_to_senders(step, &row);
-            }
+            self.return_batches_to_senders(step, &row);
         }
     }
 
@@ -101,7 +99,7 @@ impl Replica {
         for batch in batches.chain(&mut coordinator.back) {
             if !batch.proposed {
                 waiting.extend(&batch.jobs);
-            } else if !self.rules.broken(Mutant::OutdatedBatchProposed) {
+            } else {
                 batch.is_void = true;
                 batch.operations.iter_mut().for_each(void);
             }
@@ -133,9 +131,7 @@ impl Replica {
             _ => return false,
         };
         let keyspace = vote.row.shard().keyspace;
-        if !self.barriers.is_outdated(keyspace, envelope.configuration)
-            || self.rules.broken(Mutant::OutdatedProposalAccepted)
-        {
+        if !self.barriers.is_outdated(keyspace, envelope.configuration) {
             return false;
         }
         // A competing ballot of the proposer itself makes it try again, without forwarding the batch.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use crate::capability::Capability;
 use crate::key::Row;
 use crate::limits::transactions::CLAIM_UNITS;
-use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
 use crate::request::{Command, Reason};
 use crate::transaction::{IntentStep, KeptPriority, Priority, TimeUnit};
@@ -38,7 +37,6 @@ impl Replica {
         });
         if TimeUnit::new(round_trip).is_slow()
             && is_plain_write(&job.request.command)
-            && !self.rules.broken(Mutant::WriteLosesPlace)
             && let Some(row) = job.request.command.row()
         {
             // The request can also time out during a later try.
@@ -71,10 +69,7 @@ impl Replica {
         }
         let may_claim = job.priority.is_some()
             || step_of(&job.request.command).is_some_and(IntentStep::may_claim);
-        if !may_claim
-            || !self.allows(Capability::TransactionGroups)
-            || self.rules.broken(Mutant::SlowClaimExpires)
-        {
+        if !may_claim || !self.allows(Capability::TransactionGroups) {
             return;
         }
         let unit = self.time_unit(now, row.shard());

@@ -40,7 +40,6 @@ use crate::limits::{
     OWNER_ASKED_MAX, OWNER_ATTEMPTS_MAX, OWNER_KEPT_MS, OWNER_RANK_MS, OWNER_WAIT_MS,
 };
 use crate::message::{Message, Vote};
-use crate::mutants::Mutant;
 use crate::register::{Batch, Combined, Executed};
 use crate::request::Path;
 use crate::version::{Ballot, Origin};
@@ -347,7 +346,6 @@ impl Replica {
         let peer = self.peers.get(&owner);
         timeout * (timeouts as u32) < longest
             && peer.is_some_and(|it| it.has_recent_message(now, silence))
-            && !self.rules.broken(Mutant::SlowOwnerPreempted)
     }
 
     /// Leaves a batch with the owner after a timeout, and returns whether it did. Sends the batch again if a request still waits for it.

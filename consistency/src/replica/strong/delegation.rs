@@ -78,9 +78,8 @@ impl Replica {
             // collected needs the shard's *watermark*, the upper bound of the collected versions, and a new replica may not have that
             // watermark yet.
             let is_old = |node: &NodeId| held.placement.servers().contains(*node);
-            let blind = self.rules.broken(Mutant::LearnerExecutes);
-            far.sort_by_key(|node| is_old(node) != blind);
-            far.last().filter(|node| is_old(node) || blind)?;
+            far.sort_by_key(is_old);
+            far.last().filter(|node| is_old(node))?;
             let trips = far.iter().filter_map(|node| self.peers.get(node));
             let route = DelegationRoute {
                 region: *region,

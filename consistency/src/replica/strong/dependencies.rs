@@ -151,14 +151,10 @@ impl Dependencies {
                 writes.iter().for_each(|it| self.record(it, end.sequence));
             }
         }
-        let mut metadata = self.metadata;
-        if end.rules.broken(Mutant::MessageSentBeforeMetadata) {
-            metadata = 0;
-        }
         for envelope in envelopes(effects) {
             if envelope.message.states_its_dependency() {
                 let needed = self.needed_by(envelope, end);
-                envelope.store_sequence = needed.map_or(end.sequence, |it| it.max(metadata));
+                envelope.store_sequence = needed.map_or(end.sequence, |it| it.max(self.metadata));
             }
         }
         self.absorbed = false;
@@ -178,14 +174,8 @@ impl Dependencies {
             Message::Read { .. } => return Some(0),
             Message::Prepare { ballot, .. } => (*ballot, 0),
             Message::Accept { vote, ballot, .. } => {
-                let mut accepted = envelope.store_sequence;
-                if rules.broken(Mutant::AcceptSentBeforeEarlierAcceptance) {
-                    accepted = 0;
-                }
-                let needs_row =
-                    self.absorbed && !rules.broken(Mutant::AcceptSentBeforeAbsorbedWrite);
-                let row = needs_row.then(|| self.written(Family::Data, &vote.row));
-                (*ballot, accepted.max(row.unwrap_or(0)))
+                let row = self.absorbed.then(|| self.written(Family::Data, &vote.row));
+                (*ballot, envelope.store_sequence.max(row.unwrap_or(0)))
             }
             Message::ReadAnswer { vote, .. } => (Ballot::ZERO, state_of(&vote.row)),
             Message::Promised { vote, ballot, .. } if end.allows_early_promises => {
@@ -256,8 +246,7 @@ impl Replica {
     pub(crate) fn stamp_dependencies(&mut self, effects: &mut [Effect]) {
         let end = StepEnd {
             sequence: self.store_sequence,
-            allows_early_promises: self.allows(Capability::EarlyPromises)
-                || self.rules.broken(Mutant::PromiseSentEarlyBeforeFormat3),
+            allows_early_promises: self.allows(Capability::EarlyPromises),
             rules: self.rules,
         };
         self.strong.dependencies.stamp(effects, end);

@@ -20,7 +20,6 @@ use std::time::Duration;
 use crate::effect::Effect;
 use crate::key::{KeyRange, KeyspaceId, NodeId, RegionId, Row, ShardId};
 use crate::limits::transactions::{FINISH_UNITS, INTENT_SEARCH_MS, INTENT_UNITS};
-use crate::mutants::Mutant;
 use crate::register::StrongValue;
 use crate::request::{Answer, Command};
 use crate::transaction::{Abandoned, Intent, IntentAnswer, IntentStep, TimeUnit, TransactionId};
@@ -47,9 +46,6 @@ pub(crate) struct HeldIntents {
     /// For a row with intents, the regions to which this node has delegated it. The last one has executed the latest batch.
     delegates: BTreeMap<Row, Vec<RegionId>>,
     has_timer: bool,
-    /// Every value that a slot has held with intents. Only a mutant uses them.
-    #[cfg(feature = "mutants")]
-    pub(super) former: BTreeMap<(Row, TransactionId), Arc<StrongValue>>,
 }
 
 #[derive(Clone, Debug)]
@@ -204,7 +200,7 @@ impl Replica {
     /// Records the intents of a row's accepted value.
     pub(crate) fn note_intents(&mut self, now: Duration, row: &Row, value: &StrongValue) {
         let before = self.strong.intents.rows.remove(row).unwrap_or_default();
-        if !value.has_intents() || self.rules.broken(Mutant::IntentsNotRecovered) {
+        if !value.has_intents() {
             self.strong.intents.delegates.remove(row);
             return;
         }
@@ -214,7 +210,7 @@ impl Replica {
                 id: owner.tag.id,
                 record: owner.record.clone(),
                 timeout: Duration::from_millis(owner.timeout_ms.into()),
-                unit: self.unit_of_intents(now, row.shard()),
+                unit: self.time_unit(now, row.shard()),
                 since: now,
                 is_first_wait: true,
                 yields: 0,
@@ -224,8 +220,7 @@ impl Replica {
                 refresh_ends: None,
             });
             held.counts_ballots = !value.has_claims()
-                && ((held.counts_ballots && value.has_pending_write()) || *row == owner.record)
-                && !self.rules.broken(Mutant::RecoveryIgnoresOtherNodes);
+                && ((held.counts_ballots && value.has_pending_write()) || *row == owner.record);
             held.is_contended = value.has_claims();
             if held.is_contended {
                 // The latest promise was probably for the request that now waits.
@@ -235,22 +230,8 @@ impl Replica {
             held
         };
         let held: Vec<HeldIntent> = value.intents().iter().map(held).collect();
-        #[cfg(feature = "mutants")]
-        if self.rules.broken(Mutant::PublishWithoutIntent) {
-            let former = held
-                .iter()
-                .map(|it| ((row.clone(), it.id), value.clone().into()));
-            self.strong.intents.former.extend(former);
-        }
         self.strong.intents.rows.insert(row.clone(), held);
         self.schedule_intent_search(now);
-    }
-
-    fn unit_of_intents(&self, now: Duration, shard: ShardId) -> TimeUnit {
-        match self.rules.broken(Mutant::SlowLinkRecovered) {
-            true => TimeUnit::MIN,
-            false => self.time_unit(now, shard),
-        }
     }
 
     fn schedule_intent_search(&mut self, now: Duration) {

@@ -80,7 +80,6 @@ impl Replica {
     /// Whether this node may have forwarded a batch for a row after a collection began.
     pub(crate) fn has_forwarded_since(&self, row: &Row, began: Hlc) -> bool {
         self.strong.late_batches.forwarded.of(row) > began
-            && !self.rules.broken(Mutant::CollectsForwardedRow)
     }
 
     /// Records that this replica agrees to collect these rows.
@@ -93,8 +92,7 @@ impl Replica {
 
     /// Whether a forwarded batch must not be proposed here, because its row may have been collected since the message's timestamp `sent`.
     pub(crate) fn predates_collection(&self, row: &Row, sent: Hlc) -> bool {
-        let is_agreed = sent <= self.strong.late_batches.agreed.of(row)
-            && !self.rules.broken(Mutant::LateBatchProposedBeforeRetire);
+        let is_agreed = sent <= self.strong.late_batches.agreed.of(row);
         (is_agreed || sent <= self.retired_in(row.shard()))
             && !self.rules.broken(Mutant::LateBatchProposed)
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::mutants::Mutant;
 use crate::quorum::majority_time;
 use crate::register::StrongValue;
 use crate::transaction::{Call, TimeUnit};
@@ -24,7 +23,7 @@ impl Replica {
         shard: ShardId,
         value: &StrongValue,
     ) -> TimeUnit {
-        if !value.has_claims() || self.rules.broken(Mutant::ClaimedRowLosesOwner) {
+        if !value.has_claims() {
             return TimeUnit::MIN;
         }
         let voters = self.shards.get(&shard).map(|it| it.voters());

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::intents::step_answer;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::record::{Change, Entry};
 use crate::register::StrongValue;
 use crate::replica::Replica;
@@ -34,22 +33,13 @@ impl Replica {
             .ok()
             .flatten()
             .map(|it| it.value);
-        #[cfg(feature = "mutants")]
-        let value = self
-            .strong
-            .intents
-            .former
-            .get(&(row.clone(), id))
-            .cloned()
-            .or(value);
         let may_log = self.votes_in(step.now.monotonic, row.shard())
             && self.region_reachable(step.now.monotonic, row.shard());
         let Some(value) = value.filter(|_| may_log) else {
             return false;
         };
         // The slot may have an execution of the prepare that was never chosen, and whose stamp differs from the chosen one.
-        let is_chosen =
-            |it: &&Intent| it.etag() == etag || self.rules.broken(Mutant::UnchosenIntentPublished);
+        let is_chosen = |it: &&Intent| it.etag() == etag;
         let Some(intent) = value.intent(id).filter(is_chosen) else {
             return false;
         };
@@ -83,9 +73,6 @@ impl Replica {
             return self.refuse(step, job, Reason::NotHere, why);
         }
         self.begun(job);
-        if self.rules.broken(Mutant::EarlierVersionsNotPublished) {
-            states.clear();
-        }
         // A log commits its entries in order, so the reply waits only for the last one.
         for (tag, state) in states {
             let entry = self.published_entry(step, row, value, tag, state);

@@ -273,12 +273,10 @@ impl Replica {
             ..
         } = std::mem::take(&mut round.own);
         let (range, order, _) = round.query.extent();
-        if !self.rules.broken(Mutant::StrongScanPassesReport) {
-            next = round
-                .reports
-                .values()
-                .fold(next, |next, it| order.earliest(next, it.next.clone()));
-        }
+        next = round
+            .reports
+            .values()
+            .fold(next, |next, it| order.earliest(next, it.next.clone()));
         let passed = range.passed(order, next.as_ref());
         let reported = round.reports.values().flat_map(|it| &it.rows);
         let mut unread: BTreeSet<&Row> = reported.map(|it| &it.row).collect();
@@ -338,7 +336,7 @@ impl Replica {
         // Another client may have seen the row as expired, although a quorum has not reached that time yet (`read.rs`).
         let has_just_expired = record.state.is_expired(self.clock.moment(step.now))
             && !record.state.is_expired(round.moment);
-        if has_just_expired && !self.rules.broken(Mutant::ExpiryByOwnClock) {
+        if has_just_expired {
             return false;
         }
         self.is_chosen_in(round.reports.values(), listed)
@@ -351,7 +349,7 @@ impl Replica {
         listed: &ListedRow,
     ) -> bool {
         let (row, digest) = (&listed.row, digest_of(&listed.record));
-        let mut is_chosen = self.rules.broken(Mutant::StrongScanReturnsUnchosen);
+        let mut is_chosen = false;
         for report in reports.filter(|it| covers(it, row.shard())) {
             let theirs = report
                 .rows

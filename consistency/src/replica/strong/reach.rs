@@ -11,7 +11,6 @@ use std::time::Duration;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
-use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::quorum::majority_time;
 use crate::request::{Applied, Reason, Refusal};
@@ -212,9 +211,6 @@ impl Replica {
     /// also fails the row's operations. If the node has just started and a quorum has not yet confirmed that its store is complete, the
     /// attempt times out and is repeated.
     pub(crate) fn may_propose(&mut self, step: &mut Step<'_>, row: &Row) -> bool {
-        if self.rules.broken(Mutant::ProposedInDoubt) {
-            return true;
-        }
         match self.membership.standing() {
             Standing::Voting => true,
             Standing::Asking { answered } => self.shards.get(&row.shard()).is_some_and(|held| {

@@ -14,7 +14,6 @@ use crate::clock::{Hlc, Now};
 use crate::effect::Note;
 use crate::key::{NodeId, Row};
 use crate::message::{Message, Vote};
-use crate::mutants::Mutant;
 use crate::quorum::Tally;
 use crate::record::Record;
 use crate::register::{Decision, ReadAnswer, Reading, StrongValue};
@@ -295,8 +294,7 @@ impl Replica {
     /// until a quorum has seen the later timestamp, another read could use an earlier time and still return the value.
     fn expired_during_read(&self, now: Now, round_start: Hlc, value: &StrongValue) -> bool {
         // The local clock already includes the timestamps of all responses.
-        let ended = value.ends_by(self.clock.moment(now)) && !value.ends_by(round_start);
-        ended && !self.rules.broken(Mutant::ExpiryByOwnClock)
+        value.ends_by(self.clock.moment(now)) && !value.ends_by(round_start)
     }
 
     /// Answers a read with a chosen value. `record` is the row as it results from the log entries that this node has applied.

@@ -160,9 +160,6 @@ impl Replica {
     /// shows that its ballot or a later one was chosen. There can be millions of slots, so the scan runs in the background
     /// and keeps only unsettled rows in memory.
     pub(crate) fn scan_unsettled_slots(&mut self, step: &mut Step<'_>, after: &Bytes) {
-        if self.rules.broken(Mutant::AcceptedForgotten) {
-            return;
-        }
         let (mut last, mut looked, mut found) = (None, 0, Vec::new());
         let scanned = step
             .reader
@@ -335,9 +332,6 @@ impl Replica {
     fn recover_rows(&mut self, step: &mut Step<'_>, due: Vec<(Row, Ballot)>) {
         let (now, most) = (step.now.monotonic, self.batches.recovered_rows);
         let mut allowed = self.strong.unsettled.pace.begin_tick(&self.jobs, most);
-        if self.rules.broken(Mutant::RowRecoveryNotPaced) {
-            allowed = most;
-        }
         for (row, ballot) in due {
             match self.record(step, &row) {
                 Ok(Some(record)) if record.chosen >= ballot => {

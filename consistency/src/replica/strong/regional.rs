@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use crate::clock::{Hlc, Now};
 use crate::key::{NodeId, RegionId, ShardId};
-use crate::mutants::Mutant;
 use crate::quorum::{ReplicaSet, Voters};
 use crate::record::Change;
 use crate::register::StrongValue;
@@ -66,8 +65,7 @@ impl Replica {
 
     /// Returns a chosen ballot, or `Ballot::ZERO` if it proves nothing about this region's register.
     pub(crate) fn own_ballot(&self, shard: ShardId, chosen: Ballot) -> Ballot {
-        let is_remote = self.votes_apart(shard, chosen.origin.node)
-            && !self.rules.broken(Mutant::RemoteBallotCounts);
+        let is_remote = self.votes_apart(shard, chosen.origin.node);
         if is_remote { Ballot::ZERO } else { chosen }
     }
 
@@ -98,7 +96,6 @@ impl Replica {
         voters
             .filter(|it| it.contains(self.me.node))
             .all(have_confirmed)
-            || self.rules.broken(Mutant::RegionDoesNotConfirmStore)
     }
 
     /// Whether a step is an inspection whose intent this region may have lost.
@@ -129,7 +126,6 @@ impl Replica {
         lost: Hlc,
     ) {
         if self.is_regional(shard)
-            && !self.rules.broken(Mutant::LostRegionRepeatsRequests)
             && let Some(mut watermarks) = self.shards.get(&shard).map(|it| it.watermarks)
         {
             watermarks.slots.issued = watermarks.slots.issued.max(lost);

@@ -9,7 +9,6 @@
 
 use crate::conflict::Conflict;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::register::{Action, Expect, Operation, Outcome};
 use crate::replica::Replica;
 use crate::replica::step::Step;
@@ -26,7 +25,7 @@ impl Replica {
         batch: &OpenBatch,
         proposal: &BatchProposal,
     ) {
-        if !self.is_regional(row.shard()) || self.rules.broken(Mutant::UnloggedLoserNotRecorded) {
+        if !self.is_regional(row.shard()) {
             return;
         }
         let Some(winner) = &proposal.value.state else {

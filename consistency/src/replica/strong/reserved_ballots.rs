@@ -146,8 +146,7 @@ impl Replica {
         // Do not use the reserved ballot for a value that expires soon. This path skips the prepare phase, so it does not learn the clocks
         // of other nodes. One of those clocks may be ahead, and its node may already have reported the value as expired.
         let soon = self.clock.moment(step.now).plus_ms(CLOCKS_APART_MAX_MS);
-        let ends = slot.value.as_ref().is_some_and(|value| value.ends_by(soon));
-        if ends && !self.rules.broken(Mutant::KeptThoughEnding) {
+        if slot.value.as_ref().is_some_and(|value| value.ends_by(soon)) {
             return None;
         }
         Some((kept.ballot, kept.base(&slot, self.rules)?))

@@ -15,7 +15,6 @@ use crate::codec::DecodeError;
 use crate::key::Row;
 use crate::layout;
 use crate::limits::REQUEST_ID_CACHE_BYTES;
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Prefetcher, Reader, Write};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
@@ -120,8 +119,7 @@ impl Replica {
         let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
         step.keep_replaced_vote(&key);
         let before = stored_paging(step, &key);
-        let may_page = self.allows(Capability::PagedRequestIds)
-            || self.rules.broken(Mutant::RequestIdsPagedBeforeFormat3);
+        let may_page = self.allows(Capability::PagedRequestIds);
         let paging = Paging::of_table(table, self.batches.request_ids_per_page);
         let Some(paging) = paging.filter(|_| may_page) else {
             delete_pages(step, row, before, 0);
@@ -133,13 +131,10 @@ impl Replica {
         // If the stored pages are unreadable or have another layout, all pages are replaced.
         let same_layout = before.filter(|it| it.pages == paging.pages);
         let stored = same_layout.and_then(|it| self.load_request_ids(step, row, it).ok());
-        let mut changed = match &stored {
+        let changed = match &stored {
             Some(stored) => paging.changed_pages(table, stored),
             None => (0..paging.pages).collect(),
         };
-        if self.rules.broken(Mutant::RequestIdPageNotRewritten) && stored.is_some() {
-            changed.pop_first();
-        }
         for (page, record) in paging.encode_pages(table, &changed) {
             step.put(Family::Slot, page_key(row, page), record);
         }

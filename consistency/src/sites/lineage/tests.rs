@@ -103,7 +103,7 @@ fn lineage_follows_a_second_restore_from_either_keyspace() {
 
 #[test]
 fn lineage_follows_another_restore_with_the_same_cluster_id_and_keyspace_number() {
-    let id = |restore| id_after_restore(2, restore, Rules::default());
+    let id = |restore| id_after_restore(2, restore);
     let mut lane = Lane::new();
     assert_eq!(lane.follow("b", &restored(id(7), "a", 15, 100)), [1, 2]);
     assert_eq!(lane.0.step(at("b", Some(&created(id(0))))), Step::Wait);

@@ -18,7 +18,6 @@ use crate::limits::indexes::INTENT_MS_PER_OWNER;
 use crate::limits::transactions::{
     HOT_INTENT_UNITS, INTENT_BYTES_PER_MS, INTENT_TIMEOUT_MS_MAX, INTENT_UNITS,
 };
-use crate::mutants::Mutant;
 use crate::request::{Applied, Refusal};
 use crate::transaction::completion::Unfinished;
 use crate::transaction::record::TransactionRecord;
@@ -139,12 +138,11 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 None => Some(id),
                 Some(_) => has_outcome.then(|| self.next_id(started)),
             };
-            let is_omitted = self.steps().broken(Mutant::MemberHasNoRecord);
             let participant = &mut self.members[member];
             participant.issued.get_or_insert(started);
             participant.member.note_attempt(evaluation.id.unwrap_or(id));
             // No retry could find the record of a call without a request ID.
-            let has_record = has_outcome && participant.call.recorded_id().is_some() && !is_omitted;
+            let has_record = has_outcome && participant.call.recorded_id().is_some();
             if own_record.is_none() || has_record {
                 parts.push((Part::Record(member), participant.record.row.clone()));
             }
@@ -182,9 +180,8 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
 
     /// The voting regions of the members' keyspaces. It is empty if all rows must be prepared at once.
     fn voters(&self) -> BTreeMap<KeyspaceId, BTreeSet<RegionId>> {
-        let is_broken = self.reader.steps.broken(Mutant::RecoveryNeedsNarrowRows);
         let calls = self.members.iter().map(|it| &it.call);
-        let calls = calls.filter(|it| it.allows_groups && it.region.is_none() && !is_broken);
+        let calls = calls.filter(|it| it.allows_groups && it.region.is_none());
         let keyspaces = calls.flat_map(|it| &it.keyspaces);
         keyspaces.map(|(id, it)| (*id, it.voters.clone())).collect()
     }
@@ -239,17 +236,11 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
     fn is_rejection(&self, answer: &Answered) -> bool {
         match answer {
             Ok(answer) => !matches!(answer, IntentAnswer::Prepared(_)),
-            Err(error) => {
-                error.applied == Applied::No
-                    || self.reader.steps.broken(Mutant::UnknownCountsAsRejected)
-            }
+            Err(error) => error.applied == Applied::No,
         }
     }
 
     async fn publish(&mut self, attempt: Abandoned, plan: &Plan) -> Result<(), Refusal> {
-        if self.steps().broken(Mutant::ReplyBeforePublish) {
-            return Ok(());
-        }
         let written = plan.rows.iter().filter(|it| !it.writes.is_empty());
         let (rows, etags): (Vec<_>, Vec<_>) =
             written.map(|it| (it.row.clone(), it.etag.clone())).unzip();

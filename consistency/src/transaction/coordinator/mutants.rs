@@ -5,7 +5,7 @@
 use super::Coordinator;
 use super::plan::Plan;
 use crate::mutants::Mutant;
-use crate::transaction::{Host, Observed};
+use crate::transaction::Host;
 
 impl<H: Host, M> Coordinator<'_, H, M> {
     /// Whether a mutant omits the etag condition of the row at this position.
@@ -20,18 +20,5 @@ impl<H: Host, M> Coordinator<'_, H, M> {
             None => Mutant::FormerOwnerNotChecked,
         };
         self.reader.steps.broken(mutant)
-    }
-}
-
-impl Plan {
-    /// Makes all members appear to have read this value of the row at this position.
-    pub(super) fn replace_value(&mut self, at: usize, value: &Observed) {
-        self.rows[at].read = Some(value.clone());
-        for evaluation in &mut self.evaluations {
-            let values = evaluation.uses.iter().zip(&mut evaluation.values);
-            for (_, seen) in values.filter(|it| it.0.at == at) {
-                seen.clone_from(value);
-            }
-        }
     }
 }

@@ -13,7 +13,6 @@ use super::{Coordinator, Participant};
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::limits::transactions::{GROUP_BYTES_MAX, GROUP_READ_BYTES_MAX, GROUP_ROWS_MAX};
-use crate::mutants::Mutant;
 use crate::request::{Reason, Refusal};
 use crate::transaction::{Call, Host, Member, Observed, Target, TransactionId, Verdict, Write};
 
@@ -235,17 +234,14 @@ impl<H: Host> Evaluator<'_, '_, H> {
             plan.stored.insert((*row).clone(), value?);
         }
         let steps = &self.reader.steps;
-        let value = |Target { row, reads, .. }: &Target| {
-            let written = plan.last_write(row);
-            match written.filter(|_| !steps.broken(Mutant::MemberSeesOldValue)) {
-                _ if !reads => Observed::default(),
-                Some(it) => Observed {
-                    value: it.write.value.clone(),
-                    etag: plan.provisional_etag.clone(),
-                    expires_at: it.expiry.time(steps.summary.hlc),
-                },
-                None => plan.stored.get(row).cloned().unwrap_or_default(),
-            }
+        let value = |Target { row, reads, .. }: &Target| match plan.last_write(row) {
+            _ if !reads => Observed::default(),
+            Some(it) => Observed {
+                value: it.write.value.clone(),
+                etag: plan.provisional_etag.clone(),
+                expires_at: it.expiry.time(steps.summary.hlc),
+            },
+            None => plan.stored.get(row).cloned().unwrap_or_default(),
         };
         Ok(targets.iter().map(value).collect())
     }
@@ -380,9 +376,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         plan: &mut Plan,
     ) -> Result<(Vec<Target>, Evaluation), Refusal> {
         let call = Arc::clone(&participant.call);
-        let must_record = call.may_write()
-            && (participant.is_retry() || participant.is_in_doubt)
-            && !self.steps().broken(Mutant::FailureNotRecorded);
+        let must_record = call.may_write() && (participant.is_retry() || participant.is_in_doubt);
         let mut evaluator = Evaluator {
             call: &call,
             targets,

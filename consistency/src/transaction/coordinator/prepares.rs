@@ -8,7 +8,6 @@ use super::errors::not_applied;
 use super::plan::{Plan, PlannedRow, PlannedWrite};
 use crate::key::{RegionId, Row};
 use crate::limits::DEADLINE_MAX_MS;
-use crate::mutants::Mutant;
 use crate::record::RequestId;
 use crate::request::{Answer, Refusal, Reply, Request};
 use crate::session::Context;
@@ -62,10 +61,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             .iter()
             .map(|(part, row)| self.request(attempt, plan, *part, row));
         let mut first: Vec<Request> = requests.collect();
-        let mut rest = match self.steps().broken(Mutant::NarrowRowsPreparedLate) {
-            true => Vec::new(),
-            false => first.split_off(attempt.narrow),
-        };
+        let mut rest = first.split_off(attempt.narrow);
         let mut results = self.steps().send(first).await;
         let is_prepared =
             |it: &Reply| matches!(it.answer, Answer::Intent(IntentAnswer::Prepared(_)));
@@ -85,15 +81,10 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                 .collect();
         }
         self.steps().summary.receipt.durable_regions = durable_regions(&results);
-        let mut answers: Vec<_> = results
+        results
             .into_iter()
             .map(|it| it.and_then(intent_answer))
-            .collect();
-        if self.steps().broken(Mutant::CommitWithoutRecord) && answers.len() == attempt.parts.len()
-        {
-            answers.pop();
-        }
-        answers
+            .collect()
     }
 
     /// The rows on which the group has waited for its turn, but which the attempt does not use. Other groups would wait for a write there.

@@ -1,12 +1,9 @@
 //! Builds the replies of the members that have an outcome.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::plan::{Evaluation, Plan, RowUse};
 use super::{Coordinator, Participant};
-use crate::mutants::Mutant;
 use crate::request::{Reason, Refusal};
 use crate::transaction::{
     Committed, Failed, FailedItem, Host, Member, Observed, TransactionId, Verdict, Write, Written,
@@ -79,10 +76,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
                     && self.cleanup.offer.is_none()
                 {
                     let reservation = self.group.reservation.take();
-                    let round_trip = match self.reader.steps.broken(Mutant::RereadLosesPlace) {
-                        true => Duration::ZERO,
-                        false => self.reader.steps.trip_time,
-                    };
+                    let round_trip = self.reader.steps.trip_time;
                     let row = &call.targets[*at].row;
                     self.cleanup.offer = kept.offer(call, row, claims, reservation, round_trip);
                 }

@@ -6,7 +6,6 @@ use super::attempt::Part;
 use super::errors::not_applied;
 use super::plan::Plan;
 use crate::key::Row;
-use crate::mutants::Mutant;
 use crate::register::fence::fence_of;
 use crate::request::Refusal;
 use crate::transaction::{Host, IntentStep, Member};
@@ -34,12 +33,6 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         self.contended.clear();
         let (reader, mut is_ordered) = (&mut self.reader, true);
         for (at, strong) in read.into_iter().zip(results.into_iter().flatten()) {
-            #[cfg(feature = "mutants")]
-            if let Some(strong) = &strong
-                && reader.steps.broken(Mutant::ReadsNotValidated)
-            {
-                plan.replace_value(at, strong);
-            }
             let (row, etag) = (&plan.rows[at].row, plan.rows[at].read_etag());
             if strong.as_ref().is_none_or(|it| it.etag != etag) {
                 self.contended.insert(row.clone());
@@ -49,9 +42,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds. So does a
             // regional write, which may come from another region.
             let is_weak = !etag.is_empty() && fence_of(&etag).is_none();
-            is_ordered &= !is_weak
-                || reader.confirmed.get(row) == strong.as_ref()
-                || reader.steps.broken(Mutant::WeakValueTrusted);
+            is_ordered &= !is_weak || reader.confirmed.get(row) == strong.as_ref();
             match strong {
                 Some(strong) => reader.confirmed.insert(row.clone(), strong),
                 None => reader.confirmed.remove(row),

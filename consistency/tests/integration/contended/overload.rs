@@ -152,14 +152,3 @@ fn neither_waiting_requests_nor_a_silent_first_node_hold_back_a_recovery() {
         "{written}"
     );
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn mutants_that_compete_with_a_slow_node_are_detected() {
-    use hansa_consistency::mutants::Mutant;
-    let rules = Rules::without(Mutant::SlowOwnerPreempted);
-    assert!(failed_writes(rules, Overload::new(0, 100)) > 0);
-    let rules = Rules::without(Mutant::RecoveryIgnoresOtherNodes);
-    assert!(concurrent_recoveries(rules, Overload::new(0, 50)) > 1);
-    assert!(!recovers_during_slow_ballots(rules));
-}

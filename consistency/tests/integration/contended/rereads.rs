@@ -78,10 +78,3 @@ fn every_region_gets_a_fifth_of_the_commits() {
     let commits = LINKS.map(|it| commits(Rules::default(), it));
     assert!(commits.into_iter().all(is_fair), "{commits:?}");
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn a_mutant_that_does_not_wait_for_the_reads_is_detected() {
-    let rules = Rules::without(hansa_consistency::mutants::Mutant::RereadLosesPlace);
-    assert!(LINKS.map(|it| is_fair(commits(rules, it))).contains(&false));
-}

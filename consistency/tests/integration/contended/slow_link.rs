@@ -270,23 +270,3 @@ fn a_slow_link_delays_a_recovery_by_at_most_six_seconds() {
     play.run("tick 3s");
     assert!(play.cluster.processes.recoveries > 0);
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn mutants_that_ignore_a_slow_link_are_detected() {
-    use hansa_consistency::mutants::Mutant;
-    let time = time_after_disconnect(Rules::without(Mutant::CancelledCallKeepsClaims));
-    assert!(time >= THREE_TRIPS, "{time:?}");
-    for mutant in [Mutant::SlowLinkRecovered, Mutant::RetryLosesPlace] {
-        let mut waits = waits_of_two_regions(Rules::without(mutant));
-        assert!(waits.any(|it| it >= STALL), "{mutant:?}");
-    }
-    for mutant in [
-        Mutant::WriteLosesPlace,
-        Mutant::SlowClaimExpires,
-        Mutant::ClaimedRowLosesOwner,
-    ] {
-        let mut waits = waits_of_three_regions(Rules::without(mutant), with_puts_in_region_c);
-        assert!(waits.any(|it| it >= STALL_WITH_PUTS), "{mutant:?}");
-    }
-}

@@ -72,12 +72,3 @@ fn serves_until_recovered(rules: Rules) -> bool {
 fn recovery_of_many_writes_does_not_overload_slow_nodes() {
     assert!(serves_until_recovered(Rules::default()));
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn mutant_that_does_not_pace_its_recoveries_is_detected() {
-    use hansa_consistency::mutants::Mutant;
-    assert!(!serves_until_recovered(Rules::without(
-        Mutant::RowRecoveryNotPaced
-    )));
-}

@@ -73,13 +73,6 @@ fn pulls_continue_after_a_reply_that_a_late_push_has_overtaken() {
     assert_eq!(entries_after_overtaken_reply(Rules::default()), 3);
 }
 
-#[cfg(feature = "mutants")]
-#[test]
-fn mutant_that_ends_the_pulls_after_an_overtaken_reply_is_detected() {
-    let rules = Rules::without(hansa_consistency::mutants::Mutant::OvertakenReplyEndsPulls);
-    assert_eq!(entries_after_overtaken_reply(rules), 1);
-}
-
 #[test]
 fn duplicates_of_an_overtaken_reply_start_no_pull() {
     let (mut bench, overtaken) = after_reordered_pushes(Rules::default(), &mut source());

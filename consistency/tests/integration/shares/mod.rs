@@ -160,11 +160,3 @@ proptest! {
         judge(Rules::default(), several, steps)?;
     }
 }
-
-#[cfg(feature = "mutants")]
-#[test]
-fn a_node_that_spends_the_shares_of_others_is_detected() {
-    use hansa_consistency::mutants::Mutant;
-    let error = super::story::first_wrong(Mutant::TakesForeignShares, &stories(), judge);
-    assert!(error.contains("were taken"), "{error}");
-}

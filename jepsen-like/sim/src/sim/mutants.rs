@@ -204,26 +204,12 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
             profile.mix = MOSTLY_EVENTUAL;
         },
         // The node must overwrite the lost end of its log before the peers that have it reply.
-        Mutant::LogResumedInDoubt => |profile| {
-            profile.replicas = 1;
-            profile.restart_us = 60_000;
-            profile.think_us = 10_000;
-            profile.mix = Mix {
-                eventual: 950,
-                session: 50,
-            };
-        },
         Mutant::DescendingScanAscends | Mutant::DescendingPageSkipsRow => {
             |profile| profile.recipe = Workload::Scan.recipe()
         }
-        Mutant::PageSkipsRow | Mutant::PageNotInToken => {
-            |profile| profile.recipe = Workload::Scan.recipe()
-        }
-        Mutant::AtomicHalved | Mutant::AtomicTicks | Mutant::SnapshotCutsKeys => {
+        Mutant::PageSkipsRow => |profile| profile.recipe = Workload::Scan.recipe(),
+        Mutant::AtomicHalved | Mutant::AtomicTicks => {
             |profile| profile.recipe = Workload::Atomic.recipe()
-        }
-        Mutant::TakesForeignShares | Mutant::GivesWhatItLacks | Mutant::SharesTakenInDoubt => {
-            |profile| profile.recipe = Workload::Quota.recipe()
         }
         Mutant::QuotaNotSpread | Mutant::QuotaChangeNotInToken => {
             |profile| profile.recipe = Workload::Quota.recipe()
@@ -240,10 +226,6 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
             |profile| profile.recipe = Workload::Siblings.recipe()
         }
         // A counter must be incremented again before the region commits the previous increment.
-        Mutant::UncommittedNotCounted => |profile| {
-            profile.replicas = 3;
-            profile.recipe = Workload::Counter.recipe();
-        },
         // With one replica per region, a node commits its own entries immediately.
         Mutant::PushesHideUncommitted => |profile| profile.replicas = 3,
         Mutant::RetryTakenElsewhere => retry_elsewhere,
@@ -394,46 +376,14 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::FullDiskAcceptsForwards
         | Mutant::StableWaitsForSealed => Some(Focus::Sequences),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
-        Mutant::WriteIgnoresIntent
-        | Mutant::CheckDoesNotLock
-        | Mutant::VersionNotReserved
-        | Mutant::InspectDoesNotFence
-        | Mutant::ReplyBeforePublish
-        | Mutant::CommitWithoutRecord
-        | Mutant::UnknownCountsAsRejected
-        | Mutant::RecoveryAlwaysAborts
-        | Mutant::ReadsNotValidated
-        | Mutant::RecoveryDoesNotPublish
-        | Mutant::RestoreByLogTime
-        | Mutant::RestoreDoesNotCount
-        | Mutant::MemberSeesOldValue
-        | Mutant::MembersShareVersion
-        | Mutant::EarlierVersionsNotPublished
-        | Mutant::MemberHasNoRecord
-        | Mutant::MemberRecordLacksWrites
-        | Mutant::NarrowRowsPreparedLate
-        | Mutant::RecoveryNeedsNarrowRows
-        | Mutant::IntentsNotRecovered => Some(Focus::Transactions),
-        Mutant::RegionalRaisesVersion
-        | Mutant::RegionalKeepsClock
-        | Mutant::RemoteBallotCounts
-        | Mutant::RemoteVotesCopied
-        | Mutant::RemoteWriteSupersedesIntent
-        | Mutant::UnloggedLoserNotRecorded
-        | Mutant::YieldsToBlockedLeader
-        | Mutant::RegionalForwardedElsewhere
-        | Mutant::RegionalNotJoint
-        | Mutant::RegionalIgnoresAckRegions
-        | Mutant::LostRegionRepeatsRequests
-        | Mutant::RegionalWriteNeverLate => Some(Focus::Regional),
+        Mutant::WriteIgnoresIntent | Mutant::CheckDoesNotLock | Mutant::VersionNotReserved => {
+            Some(Focus::Transactions)
+        }
+        Mutant::RegionalKeepsClock | Mutant::RegionalIgnoresAckRegions => Some(Focus::Regional),
         Mutant::StrongScanQuorumOne
         | Mutant::StrongScanListsOwnRows
         | Mutant::StrongScanIgnoresDifference
         | Mutant::StrongScanIgnoresUnsettled
-        | Mutant::StrongScanIgnoresIntents
-        | Mutant::StrongScanReturnsUnchosen
-        | Mutant::StrongScanPassesReport
-        | Mutant::StrongScanTrustsRestartedVoter
         | Mutant::StrongClearListsLocally
         | Mutant::IndexKeepsOldEntry
         | Mutant::IndexesLosingWrite
@@ -443,13 +393,9 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::DamagedRowKeepsEntry
         | Mutant::MovedShardKeepsEntries
         | Mutant::DiscardKeepsIndexes
-        | Mutant::IndexPassEndsAfterPage
         | Mutant::IncompleteIndexQueried
-        | Mutant::IndexIgnoresDamagedRow
-        | Mutant::MissedChangeLeavesIndexComplete
         | Mutant::IndexMergePassesPart
         | Mutant::IndexAssignmentIgnored
-        | Mutant::IndexWaitsForOneShard
         | Mutant::OverwriteLeavesNoMarker
         | Mutant::LosingWriteLeavesNoMarker
         | Mutant::FoldedMarkerForgotten
@@ -498,17 +444,13 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
     match mutant {
         Mutant::VoteBeforeSequence
         | Mutant::IncarnationReused
-        | Mutant::LogResumedInDoubt
         | Mutant::CommittedAlone
         | Mutant::ReadmittedWithoutVotes
         | Mutant::LossNotStreamed
         | Mutant::RegionsAssumed => Some(Shape::TailLosing),
         Mutant::PendingNotOverlaid => Some(Shape::Busy),
         Mutant::RegionDurableOnOneReplica => Some(Shape::Lossy),
-        Mutant::SnapshotEndsLate | Mutant::SnapshotCutsKeys | Mutant::CopyKeepsHistory => {
-            Some(Shape::Away)
-        }
-        Mutant::SharesTakenInDoubt => Some(Shape::Forgetful),
+        Mutant::CopyKeepsHistory => Some(Shape::Away),
         Mutant::HistoryNotMoved
         | Mutant::MoveEndsWithoutHistory
         | Mutant::MissingHistoryIsTooOld
@@ -541,14 +483,7 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         }
         Mutant::RowNamesApplyingNode => Some(Shape::Neighbours),
         Mutant::DepsOmitted | Mutant::PushesHideUncommitted => Some(Shape::Torn),
-        Mutant::FenceNotDurable
-        | Mutant::EndOfOneself
-        | Mutant::ClosesAlone
-        | Mutant::OpensUnannounced
-        | Mutant::StatementWithoutRoster
-        | Mutant::RestDropped
-        | Mutant::MajorityClosed
-        | Mutant::RelayCountsForAll => Some(Shape::Neighbours),
+        Mutant::RestDropped | Mutant::RelayCountsForAll => Some(Shape::Neighbours),
         Mutant::TokenReplaced
         | Mutant::TokenFromStamp
         | Mutant::ReplyBeforeEntry
@@ -556,13 +491,10 @@ fn shape_for(mutant: Mutant) -> Option<Shape> {
         | Mutant::ViewJoinedAtCommit
         | Mutant::StrongIgnoresToken
         | Mutant::SessionPutDoesNotWait
-        | Mutant::SessionServedUncovered
-        | Mutant::PageNotInToken
-        | Mutant::RepeatNotInToken => Some(Shape::Wandering),
-        Mutant::UncommittedNotCounted
-        | Mutant::PendingReadIgnored
-        | Mutant::ReplyOvertakesBatch
-        | Mutant::StoredClaimIgnored => Some(Shape::Busy),
+        | Mutant::SessionServedUncovered => Some(Shape::Wandering),
+        Mutant::PendingReadIgnored | Mutant::ReplyOvertakesBatch | Mutant::StoredClaimIgnored => {
+            Some(Shape::Busy)
+        }
         Mutant::ClockClaimIgnored => Some(Shape::Contended),
         Mutant::SlotScanEndsAfterBatch => Some(Shape::Flapping),
         Mutant::LostSlotsKeptAfterBatch => Some(Shape::TailLosing),

@@ -25,7 +25,7 @@ impl Service {
     /// The value of `HubKeyspace.id` after the keyspace's restore, if it has one.
     fn id_for_sites(&self, cluster: &str, id: KeyspaceId) -> u64 {
         let restore = self.restore_of(id).map_or(0, |it| it.id);
-        id_after_restore(hub_keyspace_id(cluster, id), restore, Rules::default())
+        id_after_restore(hub_keyspace_id(cluster, id), restore)
     }
 
     /// Describes a keyspace, unless it does not exist or restores cannot be recorded. Fails with the link's problem during a restore.

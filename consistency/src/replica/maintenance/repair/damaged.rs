@@ -71,9 +71,8 @@ impl Replica {
         }
         self.maintenance.repairs.damaged.request_at = now + Duration::from_millis(DAMAGED_ROWS_MS);
         // Drop the rows of shards that this node no longer holds, because no peer would respond for them.
-        let stays = self.rules.broken(Mutant::DamageOutlivesShard);
         let damaged = &mut self.maintenance.repairs.damaged.rows;
-        damaged.retain(|row, _| self.shards.contains_key(&row.shard()) || stays);
+        damaged.retain(|row, _| self.shards.contains_key(&row.shard()));
         let mut requests: BTreeMap<(NodeId, ShardId), Vec<Row>> = BTreeMap::new();
         let mut rows: Vec<(usize, Row)> = Vec::new();
         let damaged = self.maintenance.repairs.damaged.rows.iter();
@@ -194,9 +193,7 @@ impl Replica {
         // If this node is copying the shard's rows from another replica, the peer's row must be at least as new as that copy. The local
         // logs lack the writes that the copy has delivered, and the copy will not deliver this row again.
         let mut copied = held.copy.iter().flat_map(|it| &it.ends);
-        if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq))
-            && !self.rules.broken(Mutant::HealedBehindCopy)
-        {
+        if copied.any(|(origin, (seq, _))| ends.get(origin) < Some(seq)) {
             return None;
         }
         let retired = held.copy.iter().map(|it| it.retired);
@@ -210,15 +207,10 @@ impl Replica {
             // This replica may have retired the tombstone before the peer did. The tombstone must stay retired, or it
             // would win over a new write to the row.
             let is_old = |since| since < step.now.oldest_kept(self.retention.deleted);
-            record.retired |= their_retired < retired
-                && record.ends().is_some_and(is_old)
-                && !self.rules.broken(Mutant::HealedUnretired);
+            record.retired |= their_retired < retired && record.ends().is_some_and(is_old);
             // Keep the row retired only if its last change is not after the local `retired` watermark. Otherwise an older write could still
             // arrive here, and would win over the tombstone.
             record.retired &= record.touched.newest() <= retired;
-        }
-        if self.rules.broken(Mutant::HealedWithoutRest) {
-            return Some(record);
         }
         for (origin, log) in &held.logs {
             let end = ends.get(origin).copied().unwrap_or(0);

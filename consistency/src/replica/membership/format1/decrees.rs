@@ -19,7 +19,6 @@ use std::time::Duration;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{SEAL_ATTEMPT_MS, SEAL_TURN_MS};
 use crate::message::{Message, Run};
-use crate::mutants::Mutant;
 use crate::quorum::majority;
 use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, longest};
 use crate::version::{Ballot, Origin, Seq};
@@ -118,26 +117,20 @@ impl Replica {
         // after a failed proposal.
         let refused = |term| kept.acceptor.refuses(me, term);
         let closed = kept.known.term(me).is_none_or(refused);
-        if kept.refused || closed && !self.rules.broken(Mutant::OpensUnannounced) {
+        if kept.refused || closed {
             // After a restart, wait until peers have confirmed that the store has lost no data. Before that, a new term would put the
             // uncommitted entries into a new log.
             let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
-                && now < self.membership.held_back.until
-                && !self.rules.broken(Mutant::LetInInDoubt);
+                && now < self.membership.held_back.until;
             return (!is_in_doubt).then_some(RosterChange::Begin);
         }
         let late = now.saturating_sub(patience);
         let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
-        let closable = |node: &&NodeId| self.may_close(&kept.known, **node);
+        let closable = |node: &&NodeId| kept.known.may_close(**node);
         set.nodes
             .iter()
             .find(|node| gone(node) && closable(node))
             .map(|node| RosterChange::Close(*node))
-    }
-
-    fn may_close(&self, roster: &Roster, node: NodeId) -> bool {
-        let broken = self.rules.broken(Mutant::MajorityClosed) && roster.term(node).is_some();
-        roster.may_close(node) || broken
     }
 
     fn propose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet, want: RosterChange) {
@@ -269,8 +262,7 @@ impl Replica {
         };
         let known = kept.known.clone();
         let version = proposed.version() + 1;
-        let is_fence = closing.len() == 1 || !self.rules.broken(Mutant::LastWithoutFence);
-        let fenced = closing.iter().copied().filter(|_| is_fence);
+        let fenced = closing.iter().copied();
         let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
             Ok(accepted) => accepted,
             Err(nack) => {
@@ -379,7 +371,7 @@ impl Replica {
         accepted: Option<(Ballot, Arc<Roster>)>,
         held: Ends,
     ) {
-        let (me, alone) = (self.me.node, self.rules.broken(Mutant::ClosesAlone));
+        let me = self.me.node;
         let Some((set, kept)) = self.proposing(ballot) else {
             return;
         };
@@ -394,10 +386,7 @@ impl Replica {
         };
         let promised = proposal.promised.keys();
         let counted = promised.filter(|node| Some(**node) != closing).count();
-        let needed = match closing {
-            Some(_) if alone => 1,
-            _ => majority(set.nodes.len()),
-        };
+        let needed = majority(set.nodes.len());
         if counted >= needed {
             self.choose_roster(step, &set);
         } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
@@ -449,12 +438,8 @@ impl Replica {
         let same = |((_, origin), _): &(&(ShardId, Origin), &Seq)| origin.node == of;
         let held = proposal.held.iter().filter(same);
         let mut ends: Ends = held.map(|(log, end)| (*log, *end)).collect();
-        #[cfg(feature = "mutants")]
-        if self.rules.broken(Mutant::EndOfOneself) {
-            self.replace_with_local_ends(&mut ends);
-        }
         if proposal.want != RosterChange::Begin {
-            return self.may_close(known, of).then(|| known.closing(of, ends));
+            return known.may_close(of).then(|| known.closing(of, ends));
         }
         // When this node starts a new term, it also lists its logs that no other replica has. It may have reported entries in those logs,
         // and peers would keep waiting for them.
@@ -462,7 +447,7 @@ impl Replica {
             ends.entry(log).or_insert(0);
         }
         let mut opening = known.opening(me, ends);
-        if self.began_after_eviction() && !self.rules.broken(Mutant::EvictedEndsAwaited) {
+        if self.began_after_eviction() {
             // This node replaced its store after an operator evicted its region. The rosters were carried over to the new store, but the
             // entries that only this region had were not. Sessions would wait for those entries forever, so shorten the log ends to the
             // positions that this node has.

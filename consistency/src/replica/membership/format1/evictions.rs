@@ -14,7 +14,6 @@ use crate::eviction::{Eviction, Evictions, Renewed};
 use crate::key::{NodeId, RegionId};
 use crate::layout;
 use crate::message::Heartbeat;
-use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::step::Step;
@@ -81,8 +80,7 @@ impl Replica {
             // Normally a report counts only if its sender is voting, which means that its store is confirmed to be complete. A rolled-back
             // store may report an eviction that has since been withdrawn in favor of a conflicting one. A node that has lost its data
             // accepts reports from every peer.
-            let counts =
-                heartbeat.votes || self.is_lost() || self.rules.broken(Mutant::EvictionOfOldCopy);
+            let counts = heartbeat.votes || self.is_lost();
             if counts && self.may_adopt_eviction(step, from, eviction, evictions) {
                 self.learn_eviction(step, eviction);
             }
@@ -134,7 +132,7 @@ impl Replica {
     pub(crate) fn yield_to_decided(&mut self, step: &mut Step<'_>, decided: &Evictions) {
         let stays = |node| !self.is_outdated(node);
         let yields = !self.undecided_evictions().0.is_empty() && !self.are_quorums(stays);
-        if yields && !self.rules.broken(Mutant::HearsayOverDecision) {
+        if yields {
             self.take_over(step, decided.regions.values().copied());
         }
     }

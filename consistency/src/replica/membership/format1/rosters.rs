@@ -22,7 +22,6 @@ use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::Replica;
 use crate::replica::shard::{LogState, Shard};
@@ -185,16 +184,13 @@ impl Replica {
         let Some(kept) = self.neighbours_of(shard) else {
             return 0;
         };
-        let alone = self.rules.broken(Mutant::OpensUnannounced);
-        let term = kept.known.term(self.me.node);
-        term.unwrap_or(if alone { kept.known.version() } else { 0 })
+        kept.known.term(self.me.node).unwrap_or(0)
     }
 
     /// The term in which this node's entries can commit. `None` between two terms.
     pub(crate) fn open_roster_term(&self, shard: ShardId) -> Option<Version> {
         let (kept, term) = (self.neighbours_of(shard)?, self.roster_term(shard));
-        let open =
-            kept.known.term(self.me.node).is_some() || self.rules.broken(Mutant::OpensUnannounced);
+        let open = kept.known.term(self.me.node).is_some();
         (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
     }
 
@@ -202,8 +198,7 @@ impl Replica {
     pub(crate) fn roster_takes(&self, shard: ShardId, node: NodeId, term: Version) -> Option<bool> {
         let kept = self.neighbours_of(shard)?;
         let refused = kept.acceptor.refuses(node, term);
-        let alone = self.rules.broken(Mutant::OpensUnannounced) && term >= kept.known.version();
-        let takes = kept.acceptor.takes(node, term, &kept.known) || (alone && !refused);
+        let takes = kept.acceptor.takes(node, term, &kept.known);
         (takes || refused || kept.known.has_ended(node, term)).then_some(takes)
     }
 
@@ -310,9 +305,6 @@ impl Replica {
         from: NodeId,
         accepted: &[(ShardId, Version)],
     ) -> Vec<(ShardId, Version)> {
-        if self.rules.broken(Mutant::StatementWithoutRoster) {
-            return Vec::new();
-        }
         let shards = |(shard, version): &(ShardId, Version)| {
             let held = self.shards.get(shard);
             let set = held.and_then(|it| it.roster_set(from));
@@ -406,11 +398,7 @@ impl Replica {
         let Some(kept) = self.membership.rosters.kept.get(set) else {
             return;
         };
-        let mut stored = kept.acceptor.clone();
-        if self.rules.broken(Mutant::FenceNotDurable) {
-            stored.fences.clear();
-        }
-        step.store(Family::Meta, layout::fence_of(set), &stored);
+        step.store(Family::Meta, layout::fence_of(set), &kept.acceptor);
     }
 
     /// Records a roster in a shard's in-memory state.
@@ -470,8 +458,7 @@ impl Replica {
                     .zip(last)
                     .is_some_and(|(held, it)| held.logs.contains_key(it))
             };
-            let has_ended =
-                shards.iter().any(has_log) && !self.rules.broken(Mutant::EndedLogGoesOn);
+            let has_ended = shards.iter().any(has_log);
             return self.leave_logs(step, shards, has_ended);
         }
         let closed = |roster: &Roster, node: &NodeId| roster.term(*node).is_none();
@@ -480,8 +467,7 @@ impl Replica {
             step.note(Note::ReplicaClosed);
         }
         let began = roster.term(me).is_some() && roster.term(me) != before.term(me);
-        let alone = self.rules.broken(Mutant::OpensUnannounced) && closed(roster, &me);
-        if (began || alone) && !self.is_lost() {
+        if began && !self.is_lost() {
             step.note(Note::TermBegun);
             self.leave_logs(step, shards, true);
         }

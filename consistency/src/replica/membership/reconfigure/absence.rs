@@ -17,7 +17,6 @@ use crate::configuration::Moves;
 use crate::key::{NodeId, ShardId};
 use crate::limits::ABSENT_AFTER_MS;
 use crate::message::{Seen, Statement};
-use crate::mutants::Mutant;
 use crate::quorum::is_majority;
 use crate::replica::Replica;
 use crate::replica::step::Step;
@@ -111,11 +110,10 @@ impl Replica {
     /// and then no peer might be left to detect that an absent node's store was rolled back.
     pub(crate) fn record_absent_nodes(&mut self, step: &mut Step<'_>, seen: &[(NodeId, Seen)]) {
         for (node, seen) in seen {
-            if !self.rules.broken(Mutant::AbsentUnwitnessed)
-                && self
-                    .peers
-                    .get_mut(node)
-                    .is_some_and(|it| it.merge_seen(*seen))
+            if self
+                .peers
+                .get_mut(node)
+                .is_some_and(|it| it.merge_seen(*seen))
             {
                 self.store_seen(step, *node);
             }
@@ -144,9 +142,7 @@ impl Replica {
                     known.push(*relayed);
                 }
             }
-            if let Some(least) = known.into_iter().min().filter(|_| has_new)
-                && !self.rules.broken(Mutant::AbsentBelievedEverywhere)
-            {
+            if let Some(least) = known.into_iter().min().filter(|_| has_new) {
                 self.set_closed_timestamp(step, node, least);
                 // The absent node may *vouch* for an unresponsive writer, which means that it states that the writer has written nothing
                 // new (`sessions/vouching.rs`). That statement holds up to the absent node's closed timestamp. Cap the timestamp at the
@@ -154,7 +150,6 @@ impl Replica {
                 // Those timestamps remain in `relayed`.
                 if let Some(peer) = self.peers.get_mut(&node)
                     && vouches
-                    && !self.rules.broken(Mutant::AbsentVouchesOn)
                 {
                     peer.cap_closed_timestamp(heard);
                 }
@@ -173,7 +168,7 @@ impl Replica {
 
     /// Whether this node may lack entries from a shard's former replicas because it was absent.
     pub(crate) fn lacks_missed(&self, shard: ShardId) -> bool {
-        self.membership.transfers.lacks_missed(shard) && !self.rules.broken(Mutant::MissedNothing)
+        self.membership.transfers.lacks_missed(shard)
     }
 
     /// The replicas from which this node can fetch everything that it missed in a shard. Any one of them is enough. They are the replicas

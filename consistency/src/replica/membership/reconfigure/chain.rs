@@ -23,14 +23,11 @@ use std::time::Duration;
 
 use crate::capability::Capability;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
-use crate::configuration::{
-    Chain, Change, Configuration, Moves, Proposal, StoreName, deciders, same_places,
-};
+use crate::configuration::{Chain, Change, Configuration, Moves, Proposal, StoreName, deciders};
 use crate::key::NodeId;
 use crate::layout;
 use crate::limits::{CHAIN_ATTEMPT_MS, CHAIN_REFUSED_MS, PROPOSED_FOR_MS, STAGE_TURN_MS};
 use crate::message::Message;
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::quorum::Voters;
 use crate::register::acceptor::Acceptor;
@@ -201,17 +198,10 @@ impl Replica {
                     return None;
                 }
                 let (both, version) = ((&*self.topology, &**topology), self.version() + 1);
-                if let Some(it) = &mut next.moves.under_way
-                    && self.rules.broken(Mutant::GivenUpTakenBack)
-                    && same_places(&it.from, topology)
-                {
-                    it.given_up.clear();
-                }
                 let moves = next.moves.followed_by(both, given_up, version).ok()?;
                 next.moves = moves.at_rate(*max_rate);
                 (next.topology, next.description) = (topology.clone(), description.clone());
-                let is_evicted =
-                    |it| self.is_evicted(it) && !self.rules.broken(Mutant::EvictedCountedOn);
+                let is_evicted = |it| self.is_evicted(it);
                 let gives_up_more = given_up.iter().any(|it| !self.moves().gives_up(*it));
                 if next.moves.needs_evicted(both, given_up, is_evicted)
                     || (gives_up_more && self.strands_lost(&next))
@@ -233,11 +223,7 @@ impl Replica {
 
     /// The move state for the next version, if a move can advance automatically.
     fn moves_due(&self) -> Option<Moves> {
-        let mut is_done = self.awaited().is_empty();
-        if self.rules.broken(Mutant::LeavesEarly) {
-            is_done = self.membership.moving.done() == self.moves().since;
-        }
-        match self.stage().is_some() && is_done {
+        match self.stage().is_some() && self.awaited().is_empty() {
             true => Some(self.moves().next_stage(self.version() + 1)),
             false => self.absences_due(),
         }
@@ -344,20 +330,9 @@ impl Replica {
         }
     }
 
-    /// The nodes whose votes this proposer counts: the deciders, unless a test breaks this rule on purpose.
-    fn counted_voters(&self) -> Voters {
-        if self.rules.broken(Mutant::ChainOfNext)
-            && let Some(proposal) = &self.membership.deciding.proposal
-            && let Change::Topology { topology, .. } = &proposal.change
-        {
-            return deciders(topology);
-        }
-        self.deciders()
-    }
-
     fn are_enough(&self, has: impl Fn(NodeId) -> bool) -> bool {
-        let all = self.counted_voters();
-        if self.configuration().is_none() && !self.rules.broken(Mutant::FirstByMajority) {
+        let all = self.deciders();
+        if self.configuration().is_none() {
             return all.nodes().all(has);
         }
         all.reached(has)
@@ -370,14 +345,10 @@ impl Replica {
         let is_covered = self
             .deciders()
             .covers(|it| attempt.promised.contains_key(&it))
-            || self.no_peer_knows_more(step.now.monotonic, attempt)
-            || self.rules.broken(Mutant::DeciderTakesFromOne);
+            || self.no_peer_knows_more(step.now.monotonic, attempt);
         if !attempt.names_store || self.membership.deciding.votes.are_taken_over || !is_covered {
             return;
         }
-        attempt
-            .newest
-            .take_if(|_| self.rules.broken(Mutant::DeciderTakesNothing));
         let newest = attempt.newest.clone();
         let votes = ConfigurationVotes {
             store: self.membership.deciding.votes.store,
@@ -408,8 +379,7 @@ impl Replica {
             // A decider that has lost its data need not promise, but only if it has acknowledged a heartbeat from this run of this node. It
             // may already be proposing a version, and until it learns of this node's restart, it still counts an acceptance from this
             // node's lost store.
-            let is_spared =
-                peer.lost && (peer.echoed > 0 || self.rules.broken(Mutant::LostDeciderUntold));
+            let is_spared = peer.lost && peer.echoed > 0;
             is_heard
                 && (is_spared || !deciders.contains(*node) || attempt.promised.contains_key(node))
         })
@@ -429,9 +399,7 @@ impl Replica {
         };
         attempt.promised.insert(from, store);
         let ballot_of = |it: &Option<(Ballot, _)>| it.as_ref().map(|(ballot, _)| *ballot);
-        if ballot_of(&accepted) > ballot_of(&attempt.newest)
-            && !self.rules.broken(Mutant::AcceptedVersionIgnored)
-        {
+        if ballot_of(&accepted) > ballot_of(&attempt.newest) {
             attempt.newest = accepted;
         }
         self.recover_decider_votes(step, &mut attempt);
@@ -550,13 +518,10 @@ impl Replica {
         if version <= self.version() {
             return self.send_configuration(step, to);
         }
-        let remembers = self.is_named()
-            || self.membership.deciding.votes.are_taken_over
-            || self.rules.broken(Mutant::AnyDisk);
+        let remembers = self.is_named() || self.membership.deciding.votes.are_taken_over;
         // Do not vote on the first version while a decider's region is *evicted*, that is, excluded by an operator because it is down. The
         // proposer may not know of the eviction, and its version may depend on the evicted region.
-        let is_evicted =
-            |it| self.is_evicted(it) && !self.rules.broken(Mutant::FirstBesideEviction);
+        let is_evicted = |it| self.is_evicted(it);
         let counts = match self.votes() {
             true if self.configuration().is_none() => !self.deciders().nodes().any(is_evicted),
             true => remembers,

@@ -25,7 +25,6 @@ use crate::effect::Note;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::message::{Envelope, Message};
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::topology::Topology;
 
@@ -35,14 +34,6 @@ use crate::replica::membership::reconfigure::absence::UnresponsivePeers;
 use crate::replica::seals::sealer;
 use crate::replica::step::Step;
 use crate::replica::stored::read_meta;
-
-/// The *mutants* (deliberate bugs for tests) that process a heartbeat from an earlier stage of a move instead of ignoring it.
-const READ_OLD_HEARTBEATS: [Mutant; 4] = [
-    Mutant::OldHeartbeatBelieved,
-    Mutant::StatedOutlivesMove,
-    Mutant::StatedInEarlierMove,
-    Mutant::FormerVouches,
-];
 
 /// Loads the stored configuration and selects the topology: the configuration's topology if an operator has applied one, otherwise the
 /// topology from the node's file.
@@ -111,10 +102,10 @@ impl Replica {
         let moves = self.moves();
         let under_way = moves.under_way.as_ref();
         if is_heartbeat && theirs < under_way.map_or(moves.since, |it| it.begun.max(moves.done)) {
-            return READ_OLD_HEARTBEATS.iter().any(|it| self.rules.broken(*it));
+            return false;
         }
         if theirs < self.moves().since && message.is_bound_to_roles() {
-            return self.rules.broken(Mutant::OldStageVotes);
+            return false;
         }
         let needs_none = matches!(
             message,
@@ -123,7 +114,7 @@ impl Replica {
                 | Message::StartAnswer { .. }
                 | Message::ClockRefused { .. }
         );
-        if theirs <= self.version() || needs_none || self.rules.broken(Mutant::LinksLate) {
+        if theirs <= self.version() || needs_none {
             return true;
         }
         // The message may have overtaken the new configuration, which the sender sends only after a disk sync. Defer the message, unless it
@@ -155,8 +146,7 @@ impl Replica {
         let needs_start_check = self.votes()
             && chosen.is_applied()
             && chosen.topology.keyspaces.len() > self.topology.keyspaces.len()
-            && self.peers.get(&from).is_some_and(|it| !it.has_answered)
-            && !self.rules.broken(Mutant::ShardsTakenUnasked);
+            && self.peers.get(&from).is_some_and(|it| !it.has_answered);
         match needs_start_check {
             true => self.send(step, from, Message::StartAsk),
             false => self.learn_configuration(step, chosen),
@@ -170,7 +160,7 @@ impl Replica {
         let heard = |node| read(node).is_some() || (node != me && self.is_outdated(node));
         // The first version needs all deciders, so any one of them can confirm that no version exists.
         let is_none = self.version() == 0 && all.nodes().filter_map(read).any(|it| it.votes);
-        if is_none || all.covers(heard) || self.rules.broken(Mutant::ReadmittedUninformed) {
+        if is_none || all.covers(heard) {
             return Vec::new();
         }
         all.nodes().filter(|it| *it != me && !heard(*it)).collect()

@@ -218,13 +218,9 @@ impl Replica {
 
     /// Which replicas of its shard may serve a request.
     pub(crate) fn role_for(&self, request: &Request) -> fn(&Placement) -> &Voters {
-        let writes = self.rules.broken(Mutant::ReadOnlyWrites);
         match request.level {
-            Level::Strong if self.rules.broken(Mutant::RegionalForwardedElsewhere) => {
-                Placement::servers
-            }
             Level::Strong => Placement::coordinators,
-            _ if request.command.is_read() || writes => Placement::readers,
+            _ if request.command.is_read() => Placement::readers,
             _ => Placement::servers,
         }
     }
@@ -259,9 +255,7 @@ impl Replica {
     /// Whether this node holds a shard that is not moving, and needs nothing for it except ordinary log entries.
     pub(crate) fn is_at_rest(&self, shard: ShardId) -> bool {
         let held = self.shards.get(&shard);
-        let stays = |it: &Shard| {
-            it.placement.stage().is_none() || self.rules.broken(Mutant::CollectedInMove)
-        };
+        let stays = |it: &Shard| it.placement.stage().is_none();
         held.is_some_and(|it| it.copy.is_none() && stays(it)) && !self.lacks_missed(shard)
     }
 
@@ -343,11 +337,8 @@ impl Replica {
     /// between.
     fn release_left_by_move(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
-        let has_moved_out = |it: &Placement| {
-            it.stage() == Some(Stage::Moved)
-                && !it.target().contains(me)
-                && !self.rules.broken(Mutant::LeaverKeepsShard)
-        };
+        let has_moved_out =
+            |it: &Placement| it.stage() == Some(Stage::Moved) && !it.target().contains(me);
         let left = self
             .shards
             .iter()
@@ -365,7 +356,7 @@ impl Replica {
         let taken_back = before
             .under_way
             .as_ref()
-            .filter(|it| it.stage < Stage::Moved && !self.rules.broken(Mutant::StatedOutlivesMove));
+            .filter(|it| it.stage < Stage::Moved);
         let is_due = |peer: &Peer| {
             taken_back.is_some_and(|it| it.sealing.contains(&peer.region))
                 && !peer.behind.is_empty()
@@ -385,7 +376,7 @@ impl Replica {
         }
         let is_new = !self.established().has(me) && self.stage() == Some(Stage::Learning);
         let skipped = self.moves().done_by(me) > before.done_by(me).max(self.stage_done_by(me));
-        if skipped && !is_new && !self.is_removed() && !self.rules.broken(Mutant::StageSkipped) {
+        if skipped && !is_new && !self.is_removed() {
             // Another store of this node completed the stage, so this store has lost data. Restart any recovery from the beginning: the log
             // positions and data received so far were for other shards, or came from nodes that had missed the same stages.
             self.forget_closed_timestamps(step);
@@ -436,9 +427,7 @@ impl Replica {
             match self.shards.get_mut(&shard) {
                 Some(held) if held.placement == placement => continue,
                 Some(held) => held.place(shard, placement),
-                None if self.membership.moving.is_deleting(shard)
-                    && !self.rules.broken(Mutant::ReturnsUndeleted) =>
-                {
+                None if self.membership.moving.is_deleting(shard) => {
                     continue;
                 }
                 None => {
@@ -627,7 +616,7 @@ impl Replica {
             // This node ignored the log positions that peers reported for a shard during its deletion, so a recovering node makes the peers
             // report them again. A new replica receives them in the next stage anyway, but a node restored from an old disk image may get
             // the shard back after the last stage.
-            if self.is_lost() && !self.rules.broken(Mutant::ReturnsUnstated) {
+            if self.is_lost() {
                 self.forget_closed_timestamps(step);
             }
         }

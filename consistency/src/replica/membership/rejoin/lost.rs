@@ -164,9 +164,8 @@ impl Replica {
 
     /// Hides newly added shards during a recovery, because the lost store may have held them.
     pub(in crate::replica::membership) fn hide_added_shards(&mut self, added: &[ShardId]) {
-        let hides = !self.rules.broken(Mutant::NewShardsNotRefilled);
         if let Some(loss) = self.membership.loss.as_mut().filter(|_| !added.is_empty()) {
-            loss.hidden.extend(added.iter().filter(|_| hides));
+            loss.hidden.extend(added);
             self.membership.restart_recovery_requests();
         }
     }
@@ -175,8 +174,7 @@ impl Replica {
     /// A peer that is voting now has lost no data, even if it was not yet voting when it sent its rows.
     pub(in crate::replica::membership) fn has_all_rows(&self, node: NodeId) -> bool {
         let has_missed = self.moves().absences.missed.contains_key(&node);
-        self.peers.get(&node).is_some_and(|it| it.votes)
-            && (!has_missed || self.rules.broken(Mutant::RefilledByWhoMissed))
+        self.peers.get(&node).is_some_and(|it| it.votes) && !has_missed
     }
 
     /// The other replicas from which a shard's rows can be recovered.

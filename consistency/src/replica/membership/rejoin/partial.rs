@@ -30,7 +30,6 @@ use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::gap::Gap;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::replica::shard::Shard;
 use crate::replica::step::Step;
@@ -140,14 +139,13 @@ impl Replica {
     pub(super) fn verified_sequence(&self, node: NodeId) -> u64 {
         let earlier = &self.membership.partial.earlier;
         let verified = earlier.verified.get(&node);
-        let verified = verified.filter(|_| !self.rules.broken(Mutant::ReportedSequenceForgotten));
         let opened = self.membership.opened_sequence;
         verified.map_or(opened, |it| opened.max(*it))
     }
 
     /// Records that a peer has confirmed the store. `seen` is 0 if the peer knows no earlier start, as after the loss of its disk.
     pub(super) fn note_confirmation(&mut self, from: NodeId, seen: u64) {
-        if seen > 0 || self.rules.broken(Mutant::EmptyPeerWitnesses) {
+        if seen > 0 {
             self.membership.partial.candidates.insert(from);
         }
     }
@@ -190,9 +188,7 @@ impl Replica {
     }
 
     fn is_self_or_witness(&self, node: NodeId) -> bool {
-        node == self.me.node
-            || self.is_witness(node)
-            || self.rules.broken(Mutant::UnconfirmedShardVotes)
+        node == self.me.node || self.is_witness(node)
     }
 }
 

@@ -393,9 +393,7 @@ impl Replica {
         match self.membership.standing {
             Standing::Asking { .. } => true,
             Standing::Voting => {
-                self.peers.get(&node).is_some_and(|it| !it.has_answered)
-                    && !self.is_outdated(node)
-                    && !self.rules.broken(Mutant::LateWitnessUnasked)
+                self.peers.get(&node).is_some_and(|it| !it.has_answered) && !self.is_outdated(node)
             }
             Standing::Lost => false,
         }
@@ -460,7 +458,7 @@ impl Replica {
         if let Standing::Asking { answered } = &mut self.membership.standing
             && seen_start == self.me.start
         {
-            if !lost || self.rules.broken(Mutant::LostPeerVouches) {
+            if !lost {
                 answered.insert(from);
                 self.note_confirmation(from, seen);
                 self.acknowledge_region(step);
@@ -484,8 +482,7 @@ impl Replica {
     /// still, because its reply gives the transaction's start time.
     pub(crate) fn held_until(&self, now: Duration, request: &Request) -> Option<Duration> {
         let in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
-            && self.logs.fresh_origin().is_none()
-            && !self.rules.broken(Mutant::LogResumedInDoubt);
+            && self.logs.fresh_origin().is_none();
         let logs = match request.level {
             Level::Strong => self.quorum_reachable(now, request.command.shard()),
             Level::Eventual | Level::Session => !request.command.is_read(),
@@ -532,7 +529,6 @@ impl Replica {
             (self.membership.opened_sequence > 1 || !voters.contains(me))
                 && voters.nodes().all(has_told)
                 && wider.any(|it| it.reached(sure))
-                && !self.rules.broken(Mutant::LostPeerAwaited)
         };
         if !self
             .all_voters()
@@ -547,8 +543,7 @@ impl Replica {
             it.servers().reached(|n| n == me) && !it.readers().nodes().all(has_told)
         };
         let placement = |shard| Some(&*self.shards.get(&shard)?.placement);
-        let lacks_answers = self.tally.examples().filter_map(placement).any(is_unheard)
-            && !self.rules.broken(Mutant::SoleVoterUnasked);
+        let lacks_answers = self.tally.examples().filter_map(placement).any(is_unheard);
         if lacks_answers && step.now.monotonic < self.membership.held_back.until {
             return;
         }

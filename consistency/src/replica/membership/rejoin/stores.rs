@@ -40,7 +40,6 @@ use crate::key::{NodeId, ShardId, prefix_end};
 use crate::layout;
 use crate::limits::PEER_SILENT_MS;
 use crate::message::{Heartbeat, Message};
-use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 
 use crate::replica::Replica;
@@ -169,7 +168,6 @@ impl Replica {
         let me = self.me.node;
         let lacks = |it: &Evictions| it.renewed(me) < self.renewed(me);
         self.configuration().is_some_and(|it| lacks(&it.evictions))
-            && !self.rules.broken(Mutant::RenewalUndecided)
     }
 
     /// Records a third node's report that a peer's store was created after an eviction.
@@ -233,7 +231,7 @@ impl Replica {
             message,
             Message::Heartbeat(_) | Message::StartAsk | Message::Chain(Chain::Chosen(_))
         );
-        !harmless && self.is_outdated(from) && !self.rules.broken(Mutant::OutdatedHeard)
+        !harmless && self.is_outdated(from)
     }
 
     /// Handles the eviction fields of a peer's heartbeat, and returns whether the rest of the heartbeat may be processed. The peer's report
@@ -255,7 +253,7 @@ impl Replica {
             self.set_renewed(step, from, at);
         }
         self.on_undecided_evictions(step, from, heartbeat);
-        !self.is_outdated(from) || self.rules.broken(Mutant::OutdatedHeard)
+        !self.is_outdated(from)
     }
 
     pub(super) fn set_renewed(&mut self, step: &mut Step<'_>, node: NodeId, at: Hlc) {

@@ -73,8 +73,7 @@ impl Replica {
             Votes::None => (Vec::new(), false),
             _ => read_page(step, Family::Slot, shard, &fetch.after, room, false)?,
         };
-        let needs_request_ids =
-            fetch.votes != Votes::Ballots && !self.rules.broken(Mutant::PagedRequestIdsNotCopied);
+        let needs_request_ids = fetch.votes != Votes::Ballots;
         let (mut next, mut id_bytes) = (slots.last().filter(|_| more), 0);
         for slot @ (key, record) in &slots {
             let Some((row, layout::ACCEPTED)) = layout::slot_row(key) else {
@@ -98,7 +97,7 @@ impl Replica {
                 break;
             }
         }
-        if next.is_some() && !self.rules.broken(Mutant::OnlyFirstVotePageSent) {
+        if next.is_some() {
             page.next = next.map(|(key, _)| key.clone());
             return Ok(());
         }

@@ -126,8 +126,7 @@ impl Replica {
     /// Sends a page of a shard's rows, starting after the key `after`.
     fn send_page_of_rows(&mut self, step: &mut Step<'_>, to: NodeId, shard: ShardId, after: Bytes) {
         let room = self.retention.page_bytes;
-        let whole = !self.rules.broken(Mutant::SnapshotCutsKeys);
-        let (records, more) = match read_page(step, Family::Data, shard, &after, room, whole) {
+        let (records, more) = match read_page(step, Family::Data, shard, &after, room, true) {
             Ok(page) => page,
             Err(damage) => {
                 self.handle_damage(step, damage);
@@ -225,9 +224,6 @@ impl Replica {
             }
         };
         progress.meet(&page.ends);
-        if self.rules.broken(Mutant::SnapshotEndsLate) {
-            progress.ends = ends_of(&page.ends);
-        }
         progress.from = Some((from, step.now.monotonic));
         progress.retired = progress.retired.min(page.retired);
         let unfinished = news.then(|| self.delete_forgotten(step, &page)).flatten();
@@ -309,7 +305,6 @@ impl Replica {
             .get(&row.shard())
             .and_then(|it| it.copy.as_ref());
         copy.is_some_and(|it| written <= it.retired && *row.as_bytes() <= it.after)
-            && !self.rules.broken(Mutant::AppliedBehindCopy)
     }
 
     /// Ends the copy in progress if log entries have delivered everything that it would bring. The pages can name entries that were lost
@@ -318,7 +313,6 @@ impl Replica {
         // A recovering or new replica must also learn the sender's `retired` watermark, which entries do not carry. Without that watermark,
         // the replica would never start voting.
         let awaits_pages = (self.is_lost() || self.is_learner(shard))
-            && !self.rules.broken(Mutant::RetiredNotAwaited)
             && self.page_wanted(step, shard, self.me.node).is_none();
         let needless = self.shards.get(&shard).is_some_and(|held| {
             let reached = |(origin, (seq, hlc)): (&Origin, &(Seq, Hlc))| {
@@ -384,7 +378,7 @@ impl Replica {
         });
         if let Err(damage) = scanned {
             // A damaged row ends the scan. Report the scan as unfinished, because more rows to delete may follow that row.
-            is_unfinished = !self.rules.broken(Mutant::DamageHidesForgotten);
+            is_unfinished = true;
             last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
             self.handle_damage(step, damage);
         }

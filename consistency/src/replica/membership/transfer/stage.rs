@@ -17,7 +17,6 @@ use crate::configuration::Stage;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::COPY_MADE_UP_MS;
 use crate::message::Statement;
-use crate::mutants::Mutant;
 use crate::quorum::Voters;
 use crate::replica::Replica;
 use crate::replica::membership::Membership;
@@ -117,7 +116,6 @@ impl Replica {
         match placement.stage()? {
             _ if !placement.target().contains(me) => None,
             Stage::Learning => placement.is_learner(me).then(|| placement.readers()),
-            Stage::Moved if self.rules.broken(Mutant::ForgetsLeavers) => None,
             Stage::Joint if !placement.has_other_replicas() => None,
             Stage::Joint | Stage::Moved => Some(placement.holders()),
         }
@@ -128,9 +126,7 @@ impl Replica {
     pub(super) fn first_in_region(&self, shard: ShardId) -> Option<NodeId> {
         let placement = &self.shards.get(&shard)?.placement;
         let sets = placement.sets_near(self.me.node)?;
-        let is_first_copy = placement.stage().is_some()
-            && sets.old.is_none()
-            && !self.rules.broken(Mutant::EachLearnerCopies);
+        let is_first_copy = placement.stage().is_some() && sets.old.is_none();
         let nodes = &sets.new.as_ref().filter(|_| is_first_copy)?.nodes;
         nodes
             .get(usize::from(shard.index) % nodes.len().max(1))
@@ -207,7 +203,6 @@ impl Replica {
         held.placement.stage() == Some(Stage::Moved)
             && !self.serves(shard)
             && (!held.uncommitted.is_empty() || rows.any(|row| row.shard() == shard))
-            && !self.rules.broken(Mutant::LeaverAnswersEarly)
     }
 
     /// Records that a shard was copied completely from one holder. Also adopts the holder's `statements`: for each absent node, the time up
@@ -219,11 +214,7 @@ impl Replica {
         from: NodeId,
         statements: &[Statement],
     ) {
-        if !self.rules.broken(Mutant::AbsentNeverClosed) {
-            self.adopt_statements(shard, statements);
-        }
-        let one_is_enough =
-            self.stage() == Some(Stage::Joint) && self.rules.broken(Mutant::CopiesFromOne);
+        self.adopt_statements(shard, statements);
         let transfers = &mut self.membership.transfers;
         transfers.copied.insert(shard);
         if let Entry::Occupied(missed) = transfers.missed.entry(shard)
@@ -232,7 +223,6 @@ impl Replica {
             let spare = missed.remove().spare;
             transfers.fetches.spare(shard, |it| spare.contains(&it));
         }
-        transfers.fetches.spare(shard, |_| one_is_enough);
         self.wake_sessions(step, shard);
     }
 }

@@ -22,7 +22,6 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId};
 use crate::limits::TRANSFER_PROPOSE_AFTER_MS;
 use crate::message::{Voted, Votes};
-use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::register::StrongValue;
 use crate::replica::Replica;
@@ -40,16 +39,10 @@ impl Replica {
         let mut taken = 0;
         for vote @ Voted { row, ballot, .. } in votes {
             let mut slot = self.load_slot_for_copy(step, row, *ballot)?;
-            #[cfg(feature = "mutants")]
-            if self.mutant_skips_vote(step, vote, slot.accepted) {
-                continue;
-            }
-            if self.is_lost() || self.rules.broken(Mutant::TakesBelowPromises) {
+            if self.is_lost() {
                 slot.promised = slot.accepted;
             }
-            let is_outbid = slot.accepted < *ballot
-                && *ballot < slot.promised
-                && !self.rules.broken(Mutant::PromisedRowsLeftOut);
+            let is_outbid = slot.accepted < *ballot && *ballot < slot.promised;
             if is_outbid || (slot.accepted <= *ballot && self.may_be_outbid(step, row, *ballot)) {
                 let patience = Duration::from_millis(TRANSFER_PROPOSE_AFTER_MS);
                 let due = step.now.monotonic + patience + self.random.jitter(patience);
@@ -78,7 +71,6 @@ impl Replica {
         !self.moves().absences.absent.is_empty()
             && self.votes()
             && chosen().is_none_or(|it| it < ballot)
-            && !self.rules.broken(Mutant::AbsentVotesIgnored)
     }
 
     /// The complete value of a vote, if the value was sent and the local row can supply any state that was omitted.
@@ -86,7 +78,7 @@ impl Replica {
         let mut value = vote.value.clone()?;
         if let Some(digest) = vote.bare {
             let state = self.record(step, &vote.row).ok().flatten()?.state;
-            if digest_of(&state) != digest && !self.rules.broken(Mutant::VoteOfOtherRow) {
+            if digest_of(&state) != digest {
                 return None;
             }
             Arc::make_mut(&mut value).state = Some(state);
@@ -127,7 +119,6 @@ impl Replica {
     /// watermark.
     fn has_watermarks(&self, shard: ShardId) -> bool {
         !self.membership.transfers.fetches.lacks(shard)
-            || self.rules.broken(Mutant::LearnerProposes)
     }
 
     /// Builds a vote with the requested amount of detail.

@@ -140,9 +140,9 @@ impl Readings {
 
     /// A peer's reading, unless the peer has been silent for so long that its clocks may have been changed.
     fn recent(&self, node: NodeId, now: Duration) -> Option<&Reading> {
-        self.peers.get(&node).filter(|it| {
-            now <= it.at + CONTACT_INTERVAL || self.rules.broken(Mutant::SilentClockCounts)
-        })
+        self.peers
+            .get(&node)
+            .filter(|it| now <= it.at + CONTACT_INTERVAL)
     }
 
     /// Whether every other node has a recent reading.

@@ -8,7 +8,6 @@ use crate::clock::Hlc;
 use crate::index::IndexQuery;
 use crate::key::Row;
 use crate::message::range::{RangeQuery, RowStatus};
-use crate::mutants::Mutant;
 use crate::port::Damaged;
 use crate::record::Record;
 use crate::replica::Replica;
@@ -104,8 +103,7 @@ impl Replica {
             return Ok(None);
         };
         let is_chosen = record.is_chosen_write()
-            || self.status_of(step, row, Some(record))? == RowStatus::Chosen
-            || self.rules.broken(Mutant::StrongScanOmitsUnchosen);
+            || self.status_of(step, row, Some(record))? == RowStatus::Chosen;
         Ok(is_chosen.then_some(run))
     }
 

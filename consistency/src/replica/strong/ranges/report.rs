@@ -201,7 +201,7 @@ impl Replica {
         let Accepted { ballot, value } =
             Accepted::from_slot_record(&stored).map_err(|it| damaged(Family::Slot, &it))?;
         let chosen = record.map_or(Ballot::ZERO, |it| it.chosen);
-        let is_locked = value.has_intents() && !self.rules.broken(Mutant::StrongScanIgnoresIntents);
+        let is_locked = value.has_intents();
         let is_ahead = value.state.is_some()
             && ballot > chosen
             && !self.rules.broken(Mutant::StrongScanIgnoresUnsettled);
@@ -234,21 +234,17 @@ impl Replica {
                         .cloned(),
                 );
             }
-            if !self.rules.broken(Mutant::StrongScanIgnoresIntents) {
-                rows.extend(
-                    self.strong
-                        .intents
-                        .rows_in(&range)
-                        .take(2 * self.batches.reported_rows)
-                        .cloned(),
-                );
-            }
+            rows.extend(
+                self.strong
+                    .intents
+                    .rows_in(&range)
+                    .take(2 * self.batches.reported_rows)
+                    .cloned(),
+            );
             if rows.len() > self.batches.reported_rows {
                 return Ok(Err(RangeObstacle::Busy));
             }
-            if self.strong.unsettled.is_complete(shard)
-                || self.rules.broken(Mutant::StrongScanTrustsRestartedVoter)
-            {
+            if self.strong.unsettled.is_complete(shard) {
                 continue;
             }
             let Some(voted) = rows_with_slots(step, &range, &mut budget)? else {

@@ -60,13 +60,9 @@ impl Identity {
     }
 
     /// The ID of the keyspaces.
-    pub(super) fn id(self, rules: Rules) -> u64 {
+    pub(super) fn id(self) -> u64 {
         let finished = self.restore.filter(|it| it.finished_ms > 0);
-        id_after_restore(
-            self.generation,
-            finished.map_or(0, |_| self.generation),
-            rules,
-        )
+        id_after_restore(self.generation, finished.map_or(0, |_| self.generation))
     }
 }
 
@@ -214,11 +210,7 @@ impl World {
         // A backup from before the end of a merge does not identify its keyspace.
         let is_identified = identity.restore.is_none_or(|it| it.finished_ms > 0);
         let restore = Restore {
-            source: if is_identified {
-                identity.id(self.rules)
-            } else {
-                0
-            },
+            source: if is_identified { identity.id() } else { 0 },
             cluster: identity.cluster,
             to_ms,
             finished_ms: 0,

@@ -313,7 +313,7 @@ impl Trial<'_> {
     fn is_settled(&self) -> bool {
         let accepted = self.accepted();
         let has_sent = self.shared.with(|world| {
-            let id = world.hub.identity.id(world.rules);
+            let id = world.hub.identity.id();
             accepted
                 .iter()
                 .all(|it| world.sites[*it].has_sent_everything(id))

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use hansa_consistency::changes::{LoggedChange, RowState, TransactionCounter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
-use hansa_consistency::mutants::Rules;
 
 use super::Transactions;
 use super::report::Count;
@@ -70,11 +69,7 @@ impl Transactions {
 
     fn check_restore(&mut self, world: &World, restore: &Restore<'_>) {
         let Restore { time, end, .. } = *restore;
-        if restore
-            .archives
-            .iter()
-            .any(|it| restore.is_partial(it, world.rules()))
-        {
+        if restore.archives.iter().any(|it| restore.is_partial(it)) {
             if end > time && !world.drawn.lost_data && !world.profile.evicts {
                 self.violations.push(format!("T6: a restore to {time:?} reports a partial transaction, although no data was lost"));
             }
@@ -98,8 +93,8 @@ impl Transactions {
 
 impl Restore<'_> {
     /// Whether the restore stops, because it lacks rows of a transaction.
-    fn is_partial(&self, archive: &SavedRows, rules: Rules) -> bool {
-        let mut counter = TransactionCounter::new(Hlc::ZERO, self.time, rules);
+    fn is_partial(&self, archive: &SavedRows) -> bool {
+        let mut counter = TransactionCounter::new(Hlc::ZERO, self.time);
         let saved = archive.values().flatten().filter(|it| it.entry <= self.end);
         let keys: BTreeSet<Bytes> = saved.filter_map(|it| counter.key(&it.change)).collect();
         keys.iter().any(|it| counter.add(it).is_err()) || counter.finish().partial > 0

@@ -76,10 +76,7 @@ impl Replica {
     /// Recovery is not restarted if too many replicas have lost data to recover without that peer's votes. In that case the peer waits for
     /// this node.
     pub(crate) fn drop_votes_of_lost(&mut self) {
-        if self.is_recovering_votes()
-            && self.too_many_lost_except(|_, _| false).is_none()
-            && !self.rules.broken(Mutant::LostVotesHandedOn)
-        {
+        if self.is_recovering_votes() && self.too_many_lost_except(|_, _| false).is_none() {
             self.membership.restart_recovery_requests();
         }
     }
@@ -117,7 +114,6 @@ impl Replica {
         let (is_evicted, remembers) = (|it| self.is_evicted(it), |it| self.remembers(it));
         next.moves
             .strands_lost(&next.topology, is_lost, is_evicted, remembers)
-            && !self.rules.broken(Mutant::WitnessGivenUp)
     }
 
     /// Whether a peer has sent its votes for every shard that both nodes hold.
@@ -133,10 +129,8 @@ impl Replica {
     /// has acknowledged (*echoed*) a heartbeat that this node sent after detecting the loss.
     fn needs_votes_of(&self, node: NodeId, peer: &Peer) -> bool {
         let loss = self.membership.loss.as_ref();
-        let untold = loss
-            .filter(|_| !self.rules.broken(Mutant::EchoFromBeforeLoss))
-            .map_or(0, |it| it.last_ping_before);
-        let has_heard = peer.echoed > untold || self.rules.broken(Mutant::LostPeerUntold);
+        let untold = loss.map_or(0, |it| it.last_ping_before);
+        let has_heard = peer.echoed > untold;
         let remembers = !((peer.lost && has_heard) || self.is_outdated(node));
         remembers && !peer.shared.is_empty() && !self.has_all_of(node, peer)
     }

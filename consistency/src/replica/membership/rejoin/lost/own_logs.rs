@@ -105,9 +105,7 @@ impl Replica {
         self.membership.deciding.hurry();
         // Compare all rows with the peers now. Before the loss, repair or a copy may have given one peer a row whose log entry only the lost
         // store had. No log would bring that row to the other peers.
-        if !self.rules.broken(Mutant::ReadmittedUncompared) {
-            self.begin_sweep_after_loss(step);
-        }
+        self.begin_sweep_after_loss(step);
     }
 
     /// Continues the *store sequence*, this node's count of writes, above any value that the lost store can have reached. The shard

@@ -15,7 +15,6 @@ use crate::effect::Note;
 use crate::eviction::{Eviction, Evictions};
 use crate::key::{NodeId, RegionId};
 use crate::layout;
-use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::replica::Replica;
 use crate::replica::peer::Peer;
@@ -38,17 +37,15 @@ impl Replica {
             && !self.is_outdated(self.me.node)
             && self.stage().is_none()
             && self.shards.keys().all(|it| self.quorum_reachable(now, *it))
-            && (self.are_quorums(|it| self.stays_without(region, it) && !is_lost(it))
-                || self.rules.broken(Mutant::OnlyHomeEvicted))
+            && self.are_quorums(|it| self.stays_without(region, it) && !is_lost(it))
     }
 
     /// Whether the nodes selected by `stays` form a quorum of every shard, including shards that this node does not hold. The shards of a
     /// configuration version that this node has only accepted count too. The first version needs the votes of all configuration voters, so
     /// while one of them is unreachable, this node cannot find out whether that version was chosen.
     pub(crate) fn are_quorums(&self, stays: impl Fn(NodeId) -> bool) -> bool {
-        let counts = !self.rules.broken(Mutant::AcceptedHomeEvicted);
         let accepted = self.accepted_configuration();
-        let accepted = accepted.filter(|it| it.is_applied() && counts);
+        let accepted = accepted.filter(|it| it.is_applied());
         let accepted = accepted.map(|it| (&it.topology, &it.moves));
         let mut all = accepted.into_iter().chain([(&self.topology, self.moves())]);
         all.all(|(topology, moves)| {
@@ -69,8 +66,7 @@ impl Replica {
         // The eviction's `known` field is the time up to which other regions have all of the evicted region's writes. This node can prove
         // that time only if it holds every shard that the region writes. Otherwise `known` is zero, even after an earlier eviction, because
         // the node that raised that eviction's `known` time may not hold all shards either.
-        let is_sure = self.holds_all_of(region)
-            || (earlier.is_some() && self.rules.broken(Mutant::EarlierEvictionKnowsAll));
+        let is_sure = self.holds_all_of(region);
         let known = nodes
             .map(Peer::known_everywhere)
             .chain((!is_sure).then_some(Hlc::ZERO));
@@ -96,7 +92,6 @@ impl Replica {
         };
         let mut shards = self.topology.shards();
         shards.all(|it| self.shards.contains_key(&it) || !is_written(it))
-            || self.rules.broken(Mutant::EvictorKnowsAll)
     }
 
     /// Whether a node would still participate after this region is evicted.
@@ -148,12 +143,9 @@ impl Replica {
         step.note(Note::RegionEvicted);
         // Mark the region's nodes as lost, except those that have replaced their store since the eviction. The eviction may be old, and
         // such a node may have votes that this node needs.
-        let (known, all) = (
-            &self.membership.evicted.known,
-            self.rules.broken(Mutant::RenewedTakenForLost),
-        );
+        let known = &self.membership.evicted.known;
         for (node, peer) in self.peers.iter_mut().filter(|it| it.1.region == region) {
-            if known.renewed(*node) < eviction.at || all {
+            if known.renewed(*node) < eviction.at {
                 (peer.votes, peer.lost) = (false, true);
             }
         }

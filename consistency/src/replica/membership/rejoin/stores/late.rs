@@ -11,7 +11,6 @@ use crate::eviction::Eviction;
 use crate::key::{NodeId, ShardId};
 use crate::layout;
 use crate::limits::DEADLINE_MAX_MS;
-use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::Record;
 use crate::replica::Replica;
@@ -36,9 +35,7 @@ impl Replica {
     /// the cluster, and another node may take over this node's share of a quota (a counter that never goes below zero), although late
     /// writes have already spent that share.
     pub(crate) fn stage_needs_late_writes(&self) -> bool {
-        self.awaits_late_writes()
-            && self.stage() == Some(Stage::Learning)
-            && !self.rules.broken(Mutant::MovedBeforeMerged)
+        self.awaits_late_writes() && self.stage() == Some(Stage::Learning)
     }
 
     /// Records that the late writes from the outdated store have been merged.
@@ -58,7 +55,7 @@ impl Replica {
         };
         // Only a node outside the evicted region may decide this. The check below covers only peers, so it would miss this node's own late
         // writes.
-        if eviction.region == self.me.region && !self.rules.broken(Mutant::NeighbourEndsLateness) {
+        if eviction.region == self.me.region {
             return;
         }
         let nodes = || {
@@ -70,8 +67,7 @@ impl Replica {
             peer.merged && peer.behind.is_empty() && self.renewed(*node) == eviction.at
         };
         let known = nodes().map(|(_, peer)| peer.known.hlc).min();
-        let broken = self.rules.broken(Mutant::MergedStaysLate);
-        if let Some(known) = known.filter(|_| nodes().all(whole) && !broken) {
+        if let Some(known) = known.filter(|_| nodes().all(whole)) {
             self.raise_known(step, Eviction { known, ..eviction });
         }
     }
@@ -92,8 +88,7 @@ impl Replica {
         };
         if register.marker.is_regional() {
             let eviction = self.eviction_of(register.marker.writer());
-            return eviction.is_some_and(|it| may_be_late(&it, register.marker.hlc))
-                && !self.rules.broken(Mutant::RegionalWriteNeverLate);
+            return eviction.is_some_and(|it| may_be_late(&it, register.marker.hlc));
         }
         let Tag::Entry(dot) = register.marker.tag else {
             return false;
