@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use hansa_jepsen::commands;
-use hansa_jepsen_check::commands::exit_code;
+use hansa_jepsen_bench::commands as benchmarks;
+use hansa_jepsen_check::commands::{check, exit_code, export};
+use hansa_jepsen_cluster::commands;
 #[cfg(feature = "mutants")]
 use hansa_jepsen_sim::args::MutantsArgs;
 use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SearchArgs, SimArgs};
@@ -98,7 +99,7 @@ enum Command {
         #[command(subcommand)]
         part: Option<Part>,
         #[command(flatten)]
-        args: commands::bench::BenchArgs,
+        args: benchmarks::bench::BenchArgs,
     },
     /// Check recorded histories for consistency violations.
     ///
@@ -137,93 +138,93 @@ enum Part {
     /// Measure the cost of finding rows that differ between two replicas, compared with a Merkle tree.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Repair(commands::repair::RepairArgs),
+    Repair(benchmarks::repair::RepairArgs),
     /// Measure the cost of isolating a region under load and letting it catch up.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Cut(commands::cut::CutArgs),
+    Cut(benchmarks::cut::CutArgs),
     /// Measure disk usage after writing keys and after overwriting them.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Space(commands::space::SpaceArgs),
+    Space(benchmarks::space::SpaceArgs),
     /// Measure a node whose data is larger than its cache and whose disk is slow, compared with MongoDB.
     ///
     /// Exits with code 1 if a performance target is missed, or if a part could not be measured.
-    Large(Box<commands::large::LargeArgs>),
+    Large(Box<benchmarks::large::LargeArgs>),
     /// Compare a cluster after many restarts and deletes with a new cluster.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Age(commands::age::AgeArgs),
+    Age(benchmarks::age::AgeArgs),
     /// Measure the CPU time of a cluster that is idle, and of one that serves few strong operations.
-    Idle(commands::idle::IdleArgs),
+    Idle(benchmarks::idle::IdleArgs),
     /// Measure the overhead of TLS, access rules and encryption.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Security(commands::security::SecurityArgs),
+    Security(benchmarks::security::SecurityArgs),
     /// Measure the impact of adding and removing nodes, and the copy rate of a new replica.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Grow(commands::grow::GrowArgs),
+    Grow(benchmarks::grow::GrowArgs),
     /// Measure change stream latency and replay rate, compared with etcd and Redis.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Streams(commands::streams::StreamsArgs),
+    Streams(benchmarks::streams::StreamsArgs),
     /// Measure the cost of edge sites: the hub's CPU time, the traffic after an outage, and an idle site's resources.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Sites(commands::sites::SitesArgs),
+    Sites(benchmarks::sites::SitesArgs),
     /// Measure the latency, throughput, fairness and recovery time of transactions, and compare them with etcd.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Transactions(commands::transactions::TransactionsArgs),
+    Transactions(benchmarks::transactions::TransactionsArgs),
     /// Measure the cost of secondary indexes and of strong range queries, and compare index queries with MongoDB.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Indexes(Box<commands::indexes::IndexesArgs>),
+    Indexes(Box<benchmarks::indexes::IndexesArgs>),
     /// Measure the latency, throughput and fairness of the DynamoDB endpoint, and compare its throughput with dynalite and the native API.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Dynamodb(commands::dynamodb::DynamodbArgs),
+    Dynamodb(benchmarks::dynamodb::DynamodbArgs),
     /// Compare the latency of a regional compare-and-set with that of an eventual put.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Regional(commands::regional::RegionalArgs),
+    Regional(benchmarks::regional::RegionalArgs),
     /// Compare the predictions of `hansa tune` with measured latencies.
     ///
     /// Exits with code 1 if a prediction is off by more than 20% and 1 ms.
-    Tune(commands::tune::TuneArgs),
+    Tune(benchmarks::tune::TuneArgs),
     /// Compare throughput, CPU time and the latency of strong operations with an earlier `hansa` binary.
     ///
     /// Exits with code 1 if a performance target is missed.
-    Versions(commands::versions::VersionsArgs),
+    Versions(benchmarks::versions::VersionsArgs),
     /// Draw an SVG chart of strong get and put latency in each region, from the saved output of `bench --json`.
-    Chart(commands::chart::ChartArgs),
+    Chart(benchmarks::chart::ChartArgs),
 }
 
 fn main() -> ExitCode {
     exit_code("hansa-jepsen", run(Args::parse()))
 }
 
-fn bench(part: Option<Part>, args: &commands::bench::BenchArgs) -> anyhow::Result<bool> {
+fn bench(part: Option<Part>, args: &benchmarks::bench::BenchArgs) -> anyhow::Result<bool> {
     match part {
-        Some(Part::Repair(args)) => commands::repair::repair(&args),
-        Some(Part::Cut(args)) => commands::cut::cut(&args),
-        Some(Part::Space(args)) => commands::space::space(&args),
-        Some(Part::Large(args)) => commands::large::large(&args),
-        Some(Part::Security(args)) => commands::security::security(&args),
-        Some(Part::Grow(args)) => commands::grow::grow(&args),
-        Some(Part::Streams(args)) => commands::streams::streams(&args),
-        Some(Part::Sites(args)) => commands::sites::sites(&args),
-        Some(Part::Transactions(args)) => commands::transactions::transactions(&args),
-        Some(Part::Indexes(args)) => commands::indexes::indexes(&args),
-        Some(Part::Dynamodb(args)) => commands::dynamodb::dynamodb(&args),
-        Some(Part::Regional(args)) => commands::regional::regional(&args),
-        Some(Part::Tune(args)) => commands::tune::tune(&args),
-        Some(Part::Versions(args)) => commands::versions::versions(&args),
-        Some(Part::Age(args)) => commands::age::age(&args),
-        Some(Part::Idle(args)) => commands::idle::idle(&args),
-        Some(Part::Chart(args)) => commands::chart::chart(&args).map(|()| true),
-        None => commands::bench::bench(args),
+        Some(Part::Repair(args)) => benchmarks::repair::repair(&args),
+        Some(Part::Cut(args)) => benchmarks::cut::cut(&args),
+        Some(Part::Space(args)) => benchmarks::space::space(&args),
+        Some(Part::Large(args)) => benchmarks::large::large(&args),
+        Some(Part::Security(args)) => benchmarks::security::security(&args),
+        Some(Part::Grow(args)) => benchmarks::grow::grow(&args),
+        Some(Part::Streams(args)) => benchmarks::streams::streams(&args),
+        Some(Part::Sites(args)) => benchmarks::sites::sites(&args),
+        Some(Part::Transactions(args)) => benchmarks::transactions::transactions(&args),
+        Some(Part::Indexes(args)) => benchmarks::indexes::indexes(&args),
+        Some(Part::Dynamodb(args)) => benchmarks::dynamodb::dynamodb(&args),
+        Some(Part::Regional(args)) => benchmarks::regional::regional(&args),
+        Some(Part::Tune(args)) => benchmarks::tune::tune(&args),
+        Some(Part::Versions(args)) => benchmarks::versions::versions(&args),
+        Some(Part::Age(args)) => benchmarks::age::age(&args),
+        Some(Part::Idle(args)) => benchmarks::idle::idle(&args),
+        Some(Part::Chart(args)) => benchmarks::chart::chart(&args).map(|()| true),
+        None => benchmarks::bench::bench(args),
     }
 }
 
@@ -246,8 +247,8 @@ fn run(args: Args) -> anyhow::Result<bool> {
         Command::Dynamodb(args) => commands::features::dynamodb(args),
         Command::Alarms(args) => commands::features::alarms(args),
         Command::Bench { part, args } => bench(part, &args),
-        Command::Check { files } => commands::check(&files),
-        Command::Export { file, edn, key } => commands::export(&file, &edn, key.as_deref()),
+        Command::Check { files } => check(&files),
+        Command::Export { file, edn, key } => export(&file, &edn, key.as_deref()),
         Command::Model(args) => Ok(args.run()),
         #[cfg(feature = "mutants")]
         Command::Mutants { args, processes } => match processes.asked() {

@@ -24,7 +24,7 @@ pub struct SimArgs {
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
     /// First seed to run.
-    #[arg(long, alias = "from")]
+    #[arg(long)]
     seed: Option<u64>,
     /// Use this simulation profile for every run, instead of the profile that each seed selects.
     #[arg(long)]
@@ -80,7 +80,7 @@ impl SimArgs {
         );
         match self.planned.runs(&seeds) {
             Some(runs) => commands::planned::planned(&runs, file),
-            None => commands::sim_with_exports(&seeds, self.focus, file, transactions),
+            None => commands::sim(&seeds, self.focus, file, transactions),
         }
     }
 }
@@ -214,7 +214,7 @@ impl MatrixArgs {
             only: self.only,
             json: self.json,
         };
-        commands::matrix::run_part(&options, self.part.unwrap_or(Part::WHOLE))
+        commands::matrix::matrix(&options, self.part.unwrap_or(Part::WHOLE))
     }
 }
 

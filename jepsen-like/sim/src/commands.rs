@@ -156,28 +156,11 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
 ///
 /// If no shape is given, some seeds run again with each shape and each focus that the seeds rarely or never select.
 ///
-/// Writes the history of the first failing run, or of the last run if none fails.
+/// Writes the history and the transactions of the first failing run, or of the last run if none fails.
 ///
 /// # Errors
 /// Fails if the history cannot be written, or the mutant does not exist.
-pub fn sim(seeds: &Seeds, history: Option<File>) -> anyhow::Result<bool> {
-    sim_focused(seeds, None, history)
-}
-
-/// Like [`sim()`], with a focus for all runs.
-///
-/// # Errors
-/// Fails if the history cannot be written, or the mutant does not exist.
-pub fn sim_focused(
-    seeds: &Seeds,
-    focus: Option<Focus>,
-    history: Option<File>,
-) -> anyhow::Result<bool> {
-    sim_with_exports(seeds, focus, history, None)
-}
-
-/// Like [`sim_focused`], but can also write the transactions of the same run.
-pub(crate) fn sim_with_exports(
+pub(crate) fn sim(
     seeds: &Seeds,
     focus: Option<Focus>,
     history: Option<File>,

@@ -165,20 +165,11 @@ pub struct Options {
     pub only: Option<String>,
 }
 
-/// Runs each cell with `run_one`, on all cores. Calls `red` for every failing cell as it is found.
+/// Runs each cell of a part with `run_one`, on all cores. Calls `red` for every failing cell as it is found.
 ///
-/// Cells are run in an order that the seed shuffles, so that a matrix cut short is a sample of the whole.
+/// Cells are run in an order that the seed shuffles, so that a matrix cut short is a sample of the whole. Every part includes all directed
+/// runs.
 pub fn run(
-    options: &Options,
-    run_one: impl Fn(&Scenario) -> Run + Clone + Send + 'static,
-    red: impl FnMut(&Place, &Scenario, &Run),
-) -> Matrix {
-    run_part(options, Part::WHOLE, run_one, red)
-}
-
-/// Like [`run`], for one part of the cells. Every part includes all directed runs.
-#[doc(hidden)]
-pub fn run_part(
     options: &Options,
     part: Part,
     run_one: impl Fn(&Scenario) -> Run + Clone + Send + 'static,

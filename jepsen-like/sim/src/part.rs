@@ -13,7 +13,7 @@ pub struct Part {
 
 impl Part {
     /// The whole list.
-    pub(crate) const WHOLE: Part = Part {
+    pub const WHOLE: Part = Part {
         number: 1,
         count: 1,
     };

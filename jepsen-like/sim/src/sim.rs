@@ -193,34 +193,11 @@ pub fn quiet_panics() {
 /// Runs one seed under the given rules, with the shape that the seed selects.
 #[must_use]
 pub fn run(seed: u64, rules: Rules) -> Run {
-    run_shaped(seed, rules, None, |_| {})
+    run_with_report(seed, rules, None, None, |_| {}).0
 }
 
-/// Runs one seed. `shape` overrides the shape that the seed selects, and `disk` then adjusts the profile.
-#[must_use]
-pub fn run_shaped(
-    seed: u64,
-    rules: Rules,
-    shape: Option<Shape>,
-    disk: impl Fn(&mut Profile),
-) -> Run {
-    run_focused(seed, rules, shape, None, disk)
-}
-
-/// Like [`run_shaped`], with a focus.
-#[must_use]
-pub fn run_focused(
-    seed: u64,
-    rules: Rules,
-    shape: Option<Shape>,
-    focus: Option<Focus>,
-    adjust: impl Fn(&mut Profile),
-) -> Run {
-    run_with_report(seed, rules, shape, focus, adjust).0
-}
-
-/// Like [`run_focused`], but also returns the results of the run's additional clients.
-#[doc(hidden)]
+/// Runs one seed, and also returns the results of the run's additional clients. `shape` overrides the shape that the seed selects, and
+/// `adjust` then changes the profile.
 pub fn run_with_report(
     seed: u64,
     rules: Rules,
@@ -231,7 +208,7 @@ pub fn run_with_report(
     run_setup(seed, rules, focus, setup_of(seed, shape, focus, adjust))
 }
 
-/// Like [`run_with_report`] without a mutant, but some seeds start in an older stored format. The searches for mutants and the tests with
+/// Like [`run_with_report`] without a mutant, but some seeds start in the previous stored format. The searches for mutants and the tests with
 /// chosen seeds need the rules of the newest format throughout.
 pub(crate) fn run_with_upgrades(
     seed: u64,
@@ -240,14 +217,7 @@ pub(crate) fn run_with_upgrades(
     adjust: impl Fn(&mut Profile),
 ) -> (Run, Reports) {
     let mut setup = setup_of(seed, shape, focus, adjust);
-    // These runs test guarantees that need format 5 throughout.
-    let needs_format_5 = matches!(
-        focus,
-        Some(Focus::Outages | Focus::Sequences | Focus::Failover)
-    ) || setup
-        .transactions
-        .is_some_and(|it| it.loses_narrow_region());
-    setup.upgrade = Upgrade::draw(seed, &setup.profile, needs_format_5);
+    setup.upgrade = Upgrade::draw(seed, &setup.profile);
     run_setup(seed, Rules::default(), focus, setup)
 }
 
@@ -276,7 +246,7 @@ fn run_setup(seed: u64, rules: Rules, focus: Option<Focus>, mut setup: Setup) ->
         let run;
         (run, reports) = match focus.filter(|it| it.uses_reference_model()) {
             Some(focus) => reference::simulate(seed, focus, setup, rules),
-            None => simulate_with_report(seed, setup, rules, &[]),
+            None => simulate(seed, setup, rules, &[]),
         };
         run
     });
@@ -290,7 +260,7 @@ pub fn run_scenario(scenario: &Scenario, rules: Rules, disk: impl Fn(&mut Profil
     disk(&mut profile);
     let seed = scenario.seed;
     guarded(seed, || {
-        simulate(seed, profile.into(), rules, &scenario.planned)
+        simulate(seed, profile.into(), rules, &scenario.planned).0
     })
 }
 
@@ -314,16 +284,7 @@ fn guarded(seed: u64, run: impl FnOnce() -> Run) -> Run {
     })
 }
 
-fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> Run {
-    simulate_with_report(seed, setup, rules, planned).0
-}
-
-fn simulate_with_report(
-    seed: u64,
-    setup: Setup,
-    rules: Rules,
-    planned: &[Planned],
-) -> (Run, Reports) {
+fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run, Reports) {
     let load_us = setup.profile.load_us;
     let mut world = World::create(
         seed,

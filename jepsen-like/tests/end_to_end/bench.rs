@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use hansa_jepsen::bench::gaps::Fault;
-use hansa_jepsen::bench::keys::Share;
-use hansa_jepsen::bench::mix::{Kind, Mix, Weighted};
-use hansa_jepsen::bench::{self, ALL_REGIONS, Bench, Database, Load, Setup};
-use hansa_jepsen::history::Level;
-use hansa_jepsen::target::etcd;
+use hansa_jepsen_bench::bench::gaps::Fault;
+use hansa_jepsen_bench::bench::keys::Share;
+use hansa_jepsen_bench::bench::mix::{Kind, Mix, Weighted};
+use hansa_jepsen_bench::bench::{self, ALL_REGIONS, Bench, Database, Load, Setup};
+use hansa_jepsen_check::history::Level;
+use hansa_jepsen_cluster::target::etcd;
 use serde_json::Value;
 
 use crate::setup::spec;

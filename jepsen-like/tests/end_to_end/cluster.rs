@@ -5,18 +5,18 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use hansa_client::{Admin, Client, Consistency};
-use hansa_jepsen::checker;
-use hansa_jepsen::cluster::Spec;
-use hansa_jepsen::history::{
+use hansa_jepsen_check::checker;
+use hansa_jepsen_check::history::{
     CONDITION_FAILED, Datum, Expect, History, Level, Membership, Op, Record, Status, Swap,
 };
-use hansa_jepsen::nemesis::{
+use hansa_jepsen_check::nemesis::{
     Action, Clock, Data, Disk, Layout, Nemesis, NodeIndex, Program, Refused, Wire,
 };
-use hansa_jepsen::run::{self, Options};
-use hansa_jepsen::target::hansa::{HansaClient, HansaTarget, RemoteTarget};
-use hansa_jepsen::target::{FINAL_PROCESS, RunClock, Target, TargetClient};
-use hansa_jepsen::workload::{Intent, Levels, Tie, Workload, keyspaces};
+use hansa_jepsen_check::workload::{Intent, Levels, Tie, Workload, keyspaces};
+use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::run::{self, Options};
+use hansa_jepsen_cluster::target::hansa::{HansaClient, HansaTarget, RemoteTarget};
+use hansa_jepsen_cluster::target::{FINAL_PROCESS, RunClock, Target, TargetClient};
 use hansa_test_support::until;
 
 use crate::setup::{DEADLINE, SETTLED, one_round, spec};

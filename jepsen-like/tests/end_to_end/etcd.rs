@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
-use hansa_jepsen::nemesis::{Action, Nemesis, Wire};
-use hansa_jepsen::run::{self, Deck, Options, Outcome, progress};
-use hansa_jepsen::target::etcd::{self, EtcdOptions, EtcdTarget, Reads};
-use hansa_jepsen::target::{RunClock, Target, TargetClient};
-use hansa_jepsen::workload::{Intent, Tie};
+use hansa_jepsen_check::history::{Datum, Level, Op, Record, Status};
+use hansa_jepsen_check::nemesis::{Action, Nemesis, Wire};
+use hansa_jepsen_check::workload::{Intent, Tie};
+use hansa_jepsen_cluster::run::{self, Deck, Options, Outcome, progress};
+use hansa_jepsen_cluster::target::etcd::{self, EtcdOptions, EtcdTarget, Reads};
+use hansa_jepsen_cluster::target::{RunClock, Target, TargetClient};
 
 use crate::setup::one_round;
 

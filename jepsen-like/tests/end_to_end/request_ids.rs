@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hansa_jepsen::checker::{self, Verdict};
-use hansa_jepsen::history::{
+use hansa_jepsen_check::checker::{self, Verdict};
+use hansa_jepsen_check::history::{
     CONDITION_FAILED, Datum, Expect, History, Level, Op, Record, Status, Swap,
 };
-use hansa_jepsen::nemesis::{Action, NodeIndex};
-use hansa_jepsen::random::Random;
-use hansa_jepsen::target::hansa::{HansaClient, HansaTarget};
-use hansa_jepsen::target::{RunClock, Target, TargetClient};
-use hansa_jepsen::workload::{Generator, Intent, Levels, Tie, Workload};
+use hansa_jepsen_check::nemesis::{Action, NodeIndex};
+use hansa_jepsen_check::random::Random;
+use hansa_jepsen_check::workload::{Generator, Intent, Levels, Tie, Workload};
+use hansa_jepsen_cluster::target::hansa::{HansaClient, HansaTarget};
+use hansa_jepsen_cluster::target::{RunClock, Target, TargetClient};
 
 use crate::setup::{DEADLINE, SETTLED, spec};
 

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use hansa_jepsen::checker::{ALL, Verdict, linearizable};
-use hansa_jepsen::history::events::{FaultEvent, Phase, UsageEvent};
-use hansa_jepsen::history::{CONDITION_FAILED, Datum, Expect, History, Level, Op, Record, Status};
-use hansa_jepsen::random::Random;
-use hansa_jepsen::workload::{
+use hansa_jepsen_check::checker::{ALL, Verdict, linearizable};
+use hansa_jepsen_check::history::events::{FaultEvent, Phase, UsageEvent};
+use hansa_jepsen_check::history::{
+    CONDITION_FAILED, Datum, Expect, History, Level, Op, Record, Status,
+};
+use hansa_jepsen_check::random::Random;
+use hansa_jepsen_check::workload::{
     COUNTERS, Generator, Intent, Levels, REGISTERS, Recipe, SETS, Tie, Workload, split_key,
 };
 use serde_json::json;

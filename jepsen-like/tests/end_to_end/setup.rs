@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use hansa_jepsen::cluster::Spec;
-use hansa_jepsen::nemesis::{Layout, Nemesis};
-use hansa_jepsen::run::Options;
-use hansa_jepsen::workload::{Levels, Workload};
+use hansa_jepsen_check::nemesis::{Layout, Nemesis};
+use hansa_jepsen_check::workload::{Levels, Workload};
+use hansa_jepsen_cluster::cluster::Spec;
+use hansa_jepsen_cluster::run::Options;
 
 use crate::support::program;
 

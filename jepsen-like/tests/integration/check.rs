@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hansa_jepsen::checker::ALL;
+use hansa_jepsen_check::checker::ALL;
 
 /// Checks these histories, asserts the exit code, and returns the standard output and the standard error.
 fn check(files: &[&str], code: i32) -> [String; 2] {

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use crate::disk_support::{Bench, bench_with};
 use crate::say::say;
-use hansa_jepsen::disk::{Entries, Settings};
-use hansa_jepsen::nemesis::{Data, Disk as Fault, Refused};
+use hansa_jepsen_check::nemesis::{Data, Disk as Fault, Refused};
+use hansa_jepsen_cluster::disk::{Entries, Settings};
 
 /// Mounts a disk with the default settings, or prints the reason and returns `None`.
 fn bench() -> Option<Bench> {

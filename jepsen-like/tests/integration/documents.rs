@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hansa_jepsen::parallel::in_order;
+use hansa_jepsen_check::parallel::in_order;
 
 /// The ways in which documents invoke `hansa`.
 const HANSA: [&str; 3] = ["hansa ", "cargo run -- ", "cargo run --release -- "];

@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use hansa_consistency::mutants::Rules;
-use hansa_jepsen::history::{Datum, Level, Op, Record, Status};
-use hansa_jepsen::nemesis::Nemesis;
-use hansa_jepsen::sim::scenario::{Choice, Scenario};
-use hansa_jepsen::sim::{Run, run_scenario};
-use hansa_jepsen::workload::{Levels, Workload};
+use hansa_jepsen_check::history::{Datum, Level, Op, Record, Status};
+use hansa_jepsen_check::nemesis::Nemesis;
+use hansa_jepsen_check::workload::{Levels, Workload};
+use hansa_jepsen_sim::sim::scenario::{Choice, Scenario};
+use hansa_jepsen_sim::sim::{Run, run_scenario};
 
 fn choice(workload: Workload, levels: Levels, nemeses: &[Nemesis]) -> Choice {
     Choice {
@@ -180,7 +180,7 @@ fn a_cut_through_every_link_leaves_no_majority() {
 mod broken {
     use super::*;
     use hansa_consistency::mutants::Mutant;
-    use hansa_jepsen::shrink::shrink;
+    use hansa_jepsen_sim::shrink::shrink;
 
     /// Smaller than the command's budget, but enough to drop every unnecessary fault.
     const BUDGET: u64 = 25;

@@ -2,10 +2,10 @@
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::mutants::Rules;
-use hansa_jepsen::history::Datum;
-use hansa_jepsen::sim::focus::Focus;
-use hansa_jepsen::sim::profile::{Profile, Shape};
-use hansa_jepsen::sim::{run, run_focused, run_shaped};
+use hansa_jepsen_check::history::Datum;
+use hansa_jepsen_sim::sim::focus::Focus;
+use hansa_jepsen_sim::sim::profile::{Profile, Shape};
+use hansa_jepsen_sim::sim::{run, run_with_report};
 
 /// The number of random runs for each test. The release check runs the tests at their full size.
 fn seed_count() -> u64 {
@@ -41,7 +41,7 @@ fn a_few_seeds_are_clean_and_most_of_their_operations_succeed() {
 #[test]
 fn sim_stays_clean_when_clients_cancel_operations() {
     for (seed, shape) in [(12, Shape::Wide), (13, Shape::Wandering)] {
-        let run = run_shaped(seed, Rules::default(), Some(shape), |_| {});
+        let run = run_with_report(seed, Rules::default(), Some(shape), None, |_| {}).0;
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         let mut errors = run.history.records.iter().map(|it| it.error.as_deref());
         assert!(errors.any(|it| it == Some("CANCELLED")), "{seed}");
@@ -51,7 +51,7 @@ fn sim_stays_clean_when_clients_cancel_operations() {
 #[test]
 fn rebalancing_skips_unreachable_nodes_which_catch_up_later() {
     let catches_up = |seed: u64| {
-        let run = run_shaped(seed, Rules::default(), Some(Shape::Absent), |_| {});
+        let run = run_with_report(seed, Rules::default(), Some(Shape::Absent), None, |_| {}).0;
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         run.notes.get(&Note::CaughtUp).is_some_and(|it| *it > 0)
     };
@@ -62,19 +62,21 @@ fn rebalancing_skips_unreachable_nodes_which_catch_up_later() {
 /// ever due.
 #[test]
 fn a_node_that_answers_with_heartbeats_all_the_time_is_vouched_for() {
-    let run = run_shaped(
+    let run = run_with_report(
         8,
         Rules::default(),
         Some(Shape::Moving),
+        None,
         Profile::add_readers,
-    );
+    )
+    .0;
     assert!(run.violations.is_empty(), "{:?}", run.violations);
 }
 
 #[test]
 fn evicted_regions_rejoin_from_scratch() {
     let is_evicted_and_readmitted = |&seed: &u64| {
-        let run = run_shaped(seed, Rules::default(), Some(Shape::Evicting), |_| {});
+        let run = run_with_report(seed, Rules::default(), Some(Shape::Evicting), None, |_| {}).0;
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         let wanted = [
             Note::RegionEvicted,
@@ -92,7 +94,7 @@ fn evicted_regions_rejoin_from_scratch() {
 fn sim_crashes_nodes_in_the_middle_of_background_work() {
     let crashes_during_copy = |seed| {
         let (shape, focus) = (Some(Shape::Away), Some(Focus::Background));
-        let run = run_focused(seed, Rules::default(), shape, focus, |_| {});
+        let run = run_with_report(seed, Rules::default(), shape, focus, |_| {}).0;
         assert!(run.violations.is_empty(), "{seed}: {:?}", run.violations);
         let mut notes = run.history.records.iter().map(|it| &it.value);
         notes.any(
@@ -105,9 +107,16 @@ fn sim_crashes_nodes_in_the_middle_of_background_work() {
 #[test]
 fn a_disk_whose_sync_does_nothing_is_noticed() {
     let lying = |seed| {
-        run_shaped(seed, Rules::default(), Some(Shape::Crashing), |profile| {
-            profile.lying_sync = true;
-        })
+        run_with_report(
+            seed,
+            Rules::default(),
+            Some(Shape::Crashing),
+            None,
+            |profile| {
+                profile.lying_sync = true;
+            },
+        )
+        .0
     };
     let noticed = (1..=20).find(|seed| !lying(*seed).violations.is_empty());
     assert!(noticed.is_some());

@@ -1,11 +1,11 @@
 //! Compares the linearizability checker with an independent implementation, stateright's tester, on random valid and
 //! invalid histories of one register.
 
-use hansa_jepsen::checker::{Verdict, linearizable};
-use hansa_jepsen::history::{
+use hansa_jepsen_check::checker::{Verdict, linearizable};
+use hansa_jepsen_check::history::{
     CONDITION_FAILED, Datum, Expect, History, Level, Op, Record, Status, Swap,
 };
-use hansa_jepsen::random::Random;
+use hansa_jepsen_check::random::Random;
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 

@@ -10,8 +10,9 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use hansa_jepsen::nemesis::{Layout, NodeIndex, Refused, Wire};
-use hansa_jepsen::wan::{self, Host, Wan, WireState};
+use hansa_jepsen_check::nemesis::{Layout, NodeIndex, Refused, Wire};
+use hansa_jepsen_cluster::network::WireState;
+use hansa_jepsen_cluster::network::hosts::{self, Host, Wan};
 use hansa_test_support::Running;
 
 use crate::say::say;
@@ -44,7 +45,7 @@ fn with_wan<const NODES: usize>(case: &str, delays: [u32; NODES], body: impl FnO
         return play(role.to_str().unwrap());
     }
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Err(reason) = wan::possible() {
+    if let Err(reason) = hosts::possible() {
         return say(&format!("not run: wan {case}: {reason}"));
     }
     let wan = Wan::start(layout(NODES), |from, _| delays[from] * MS, 7).unwrap();
@@ -362,7 +363,7 @@ fn a_wan_that_is_dropped_leaves_nothing_behind() {
         assert!(!exists(&dropped.namespace));
         assert_eq!(connect_to_nobody(first), ErrorKind::ConnectionRefused);
         // Resources of a running process are not leftovers.
-        wan::clean().unwrap();
+        hosts::clean().unwrap();
         assert!(exists(&first.namespace));
     });
 }
@@ -386,7 +387,7 @@ fn leftovers_of_a_dead_harness_are_removed_with_its_processes() {
             assert!(left.try_wait().unwrap().is_none(), "it ended by itself");
             std::thread::sleep(MS);
         }
-        wan::clean().unwrap();
+        hosts::clean().unwrap();
         assert!(!left.wait().unwrap().success());
         assert!(!exists(&dead.namespace));
         assert!(exists(&wan.host(0).namespace));

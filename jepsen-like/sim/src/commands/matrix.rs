@@ -26,17 +26,12 @@ pub struct MatrixOptions {
     pub json: Option<PathBuf>,
 }
 
-/// Runs and prints the matrix, and shrinks the first failing cell. Returns `true` if no cell failed. A complete run
+/// Runs and prints one part of the matrix, and shrinks the first failing cell. Returns `true` if no cell failed. A complete run
 /// must also reach the core's rare code paths.
 ///
 /// # Errors
 /// Fails if no cell matches `only`, or a file cannot be written.
-pub fn matrix(options: &MatrixOptions) -> anyhow::Result<bool> {
-    run_part(options, Part::WHOLE)
-}
-
-/// Like [`matrix()`], for one part of the cells.
-pub(crate) fn run_part(options: &MatrixOptions, part: Part) -> anyhow::Result<bool> {
+pub(crate) fn matrix(options: &MatrixOptions, part: Part) -> anyhow::Result<bool> {
     sim::quiet_panics();
     let run_one = planned::runner(None)?;
     let asked = Options {
@@ -47,7 +42,7 @@ pub(crate) fn run_part(options: &MatrixOptions, part: Part) -> anyhow::Result<bo
     };
     let mut first_red = None;
     let mut violations = Vec::new();
-    let matrix = matrix::run_part(&asked, part, run_one.clone(), |place, scenario, run| {
+    let matrix = matrix::run(&asked, part, run_one.clone(), |place, scenario, run| {
         let by = run
             .violations
             .first()

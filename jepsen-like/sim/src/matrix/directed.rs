@@ -26,7 +26,8 @@ pub(super) fn run(place: u64) -> (String, Run) {
         }
         Some(number @ CLOCKS..) => {
             let seed = CLOCK_OUTAGE_SEEDS[(number - CLOCKS) as usize];
-            let run = sim::run_focused(seed, Rules::default(), None, Some(Focus::Outages), |_| {});
+            let run =
+                sim::run_with_report(seed, Rules::default(), None, Some(Focus::Outages), |_| {}).0;
             (format!("sim --focus outages --seed {seed}"), run)
         }
         Some(number) => {

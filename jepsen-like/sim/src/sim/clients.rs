@@ -294,7 +294,7 @@ fn begin(process: &mut Process, intent: &Intent, now_ns: u64) -> Option<(Record,
     let deadline = Some(request.deadline).filter(|it| !it.is_zero());
     record.set_bounds(request.max_staleness, deadline);
     if is_several {
-        let several = Several::of_in(shards, &record, request.level, request.context.clone())?;
+        let several = Several::of(shards, &record, request.level, request.context.clone())?;
         let several = several.with_bounds_of(&request);
         return Some((record, Asked::Several(Box::new(several))));
     }
@@ -614,7 +614,7 @@ fn elements(set: Row) -> Option<Command> {
 
 /// The request that shows a key's final state at one replica.
 #[must_use]
-pub(crate) fn final_request_in(shards: u16, key: &str) -> Option<Request> {
+pub(crate) fn final_request(shards: u16, key: &str) -> Option<Request> {
     let (keyspace, name) = split_key(key);
     let row = row_in(shards, keyspace, name, None)?;
     let command = match holds(key) {
@@ -626,7 +626,7 @@ pub(crate) fn final_request_in(shards: u16, key: &str) -> Option<Request> {
 
 /// Returns the strong reads that together cover a key, each in history form and as a request. A set needs one read per element.
 #[must_use]
-pub(crate) fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
+pub(crate) fn strong_reads(shards: u16, key: &str) -> Vec<(Op, Option<Datum>, Request)> {
     let (keyspace, name) = split_key(key);
     let get = |element: Option<&str>| {
         let row = row_in(shards, keyspace, name, element)?;
@@ -655,7 +655,7 @@ pub(crate) fn strong_reads_in(shards: u16, key: &str) -> Vec<(Op, Option<Datum>,
 
 /// Builds an eventual request without a session.
 #[must_use]
-pub(crate) fn request_in(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
+pub(crate) fn request(shards: u16, op: Op, key: &str, value: Option<&Datum>) -> Option<Request> {
     Some(plain(command(shards, op, key, value)?, Level::Eventual))
 }
 

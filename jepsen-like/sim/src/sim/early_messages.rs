@@ -6,10 +6,9 @@
 //! - D2: an early vote reports no row or accepted value that is not synced. An early accept request follows no unsynced acceptance of
 //!   its row from an earlier step. No message leaves early while its shard epoch, its shard's watermark or the configuration is unsynced.
 //! - D3: after a restart that lost no synced data, a node keeps every promise that it had sent early.
-//! - D4: a promise leaves before its own record is synced only if the synced store has format 3.
-//! - D5: a vote leaves only when the sequence file covers its store sequence. So do the results of a step that counted its own vote.
-//! - D6: a message that describes the sender's store leaves only when the synced store has reached its store sequence.
-//! - D7: no early reply comes from a step that read an unsynced record, and none acknowledges a write while anything is unsynced.
+//! - D4: a vote leaves only when the sequence file covers its store sequence. So do the results of a step that counted its own vote.
+//! - D5: a message that describes the sender's store leaves only when the synced store has reached its store sequence.
+//! - D6: no early reply comes from a step that read an unsynced record, and none acknowledges a write while anything is unsynced.
 //!
 //! All but D3 show that a crash would do harm, even if the node does not crash. For D3, `world/interruptions.rs` crashes nodes between a
 //! promise and its sync.
@@ -19,7 +18,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::effect::Effect;
 use hansa_consistency::key::Row;
 use hansa_consistency::layout;
@@ -112,22 +110,22 @@ fn violated_by_reply(
     disk: &Disk,
 ) -> Option<&'static str> {
     if step.read_unsynced {
-        return Some("D7: the step read an unsynced record");
+        return Some("D6: the step read an unsynced record");
     }
     let is_write = matches!(result, Ok(it) if matches!(it.answer, Answer::Written { .. }));
-    (is_write && !disk.is_clean()).then_some("D7: earlier writes are not synced")
+    (is_write && !disk.is_clean()).then_some("D6: earlier writes are not synced")
 }
 
 /// The invariant that an early message violates.
 fn violated_by(envelope: &Envelope, step: &StepFacts, disk: &Disk) -> Option<&'static str> {
     let message = &envelope.message;
     if message.is_vote() && envelope.store_sequence > disk.sequence_file() {
-        return Some("D5: the sequence file is behind");
+        return Some("D4: the sequence file is behind");
     }
     if message.tells_of_the_store()
         && envelope.store_sequence > synced(disk, Bytes::from_static(layout::SEQUENCE))
     {
-        return Some("D6: the store sequence is not synced");
+        return Some("D5: the store sequence is not synced");
     }
     let clock = match message {
         Message::Forwarded { result, .. } => return violated_by_reply(result, step, disk),
@@ -167,12 +165,6 @@ fn violated_by_vote(envelope: &Envelope, step: &StepFacts, disk: &Disk) -> Optio
     if matches!(message, Message::Accept { .. }) && step.unsynced_acceptances.contains(row) {
         return Some("D2: an earlier acceptance of the proposer is not synced");
     }
-    if promise_in(message).is_some()
-        && disk.is_unsynced(Family::Slot, layout::slot(row, layout::PROMISED))
-        && synced::<u64>(disk, Bytes::from_static(layout::FORMAT)) < u64::from(FORMAT_3)
-    {
-        return Some("D4: neither the promise nor format 3 is synced");
-    }
     None
 }
 
@@ -211,7 +203,7 @@ impl EarlyMessages {
                 _ => continue,
             };
             if vote.max(batch.own_vote) > disk.sequence_file() {
-                self.report("D5: the sequence file is behind", name);
+                self.report("D4: the sequence file is behind", name);
             }
         }
     }
@@ -332,24 +324,6 @@ mod tests {
         let (to, envelope) = (NodeId(1), accept.clone());
         let later = StepFacts::of(&[Effect::Send { to, envelope }], false, &disk);
         assert!(violated_by(&accept, &later, &disk).is_some_and(|it| it.starts_with("D2")));
-    }
-
-    #[test]
-    fn a_promise_may_precede_its_record_only_in_format_3() {
-        let mut disk = synced_disk();
-        let format = u64::from(FORMAT_3);
-        let group = write(&mut disk, Family::Meta, layout::FORMAT.into(), &format);
-        let key = layout::slot(&vote().row, layout::PROMISED);
-        write(&mut disk, Family::Slot, key, &1_u64);
-        assert!(
-            violated_by_vote(&promise(), &StepFacts::default(), &disk)
-                .is_some_and(|it| it.starts_with("D4"))
-        );
-        disk.sync(group);
-        assert_eq!(
-            violated_by_vote(&promise(), &StepFacts::default(), &disk),
-            None
-        );
     }
 
     #[test]

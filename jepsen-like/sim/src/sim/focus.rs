@@ -23,7 +23,6 @@ use super::world::Upgrade;
 
 /// The behavior that a run concentrates on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[non_exhaustive]
 pub enum Focus {
     /// Slow change stream readers meet tombstone collection, evictions and the limits of the change history.
     Streams,
@@ -255,7 +254,7 @@ impl Focus {
         }
         if let Some(settings) = &mut setup.transactions {
             setup.sizes.shrink_transaction_work(random);
-            settings.vary_calls(setup.profile.load_us, random);
+            settings.vary_calls(random);
             // The period is prime, so this choice is independent of the other choices by the remainder of the seed.
             if self == Focus::Transactions && seed % 29 > 16 {
                 settings.send_in_bursts(&mut setup.profile);

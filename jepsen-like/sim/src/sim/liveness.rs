@@ -46,7 +46,7 @@ pub fn demand(world: &mut World) -> Vec<String> {
         }
         for last in &keys {
             let key = last.key.as_deref().unwrap_or_default();
-            for (op, value, request) in clients::strong_reads_in(world.shards(), key) {
+            for (op, value, request) in clients::strong_reads(world.shards(), key) {
                 process += 1;
                 let now_ns = world.now_us * 1000;
                 let mut record = Record::invoked(process, op, key, Level::Strong, now_ns);
@@ -103,8 +103,7 @@ fn withdraw_remainders(world: &mut World, finals: &[Record], mut process: u64) -
     let before = world.history.records.len();
     for ((key, left), status) in left.into_iter().zip(statuses.iter().cycle()) {
         let value = Datum::Integer(-left);
-        let Some(request) = clients::request_in(world.shards(), Op::Stock, key, Some(&value))
-        else {
+        let Some(request) = clients::request(world.shards(), Op::Stock, key, Some(&value)) else {
             continue;
         };
         process += 1;

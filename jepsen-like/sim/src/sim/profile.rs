@@ -58,7 +58,7 @@ pub struct Profile {
     /// Whether the run has no partitions and no data loss, so that a starting node always hears from its peers.
     pub stays_connected: bool,
     /// The time, in microseconds, after which starting nodes learn that all nodes support the newest format. Until then the cluster uses
-    /// format 2 if the profile changes the configuration, and format 1 otherwise.
+    /// format 1.
     pub upgraded_us: u64,
     /// The mean interval between configuration proposals in microseconds, or 0 for none. If set, the nodes' files have one keyspace, and
     /// configurations add the others.
@@ -160,11 +160,8 @@ impl Profile {
         if shape == Some(Shape::Absent) {
             Shape::stay_away(&mut profile, seed);
         }
-        let upgrades_every = match profile.configure_us + profile.move_us {
-            0 => 4,
-            _ => 8,
-        };
-        if seed.is_multiple_of(upgrades_every) && !profile.stays_connected {
+        let is_fixed = profile.configure_us + profile.move_us == 0;
+        if seed.is_multiple_of(4) && is_fixed && !profile.stays_connected {
             profile.upgraded_us = profile.load_us / 2;
         }
         profile

@@ -142,7 +142,7 @@ fn play(seed: u64, focus: Focus, setup: Setup, rules: Rules) -> (Run, Counts, Co
     let names = Names::draw(&types, setup.sizes.shards, &mut random);
     let collects = setup.profile.retention.deleted < Retention::default().deleted;
 
-    let mut world = World::with_sizes(seed, setup.profile, rules, setup.sizes);
+    let mut world = World::new(seed, setup.profile, rules, setup.sizes);
     world.upgrade = setup.upgrade;
     world.set_ttl(&expiring_keyspaces(), ttl);
     // A run loses data at most once, so this keeps rebalancing from force-removing a node with its writes.

@@ -19,7 +19,7 @@ use hansa_jepsen_check::history::range::ScanRange;
 use hansa_jepsen_check::history::{Datum, Held, Op, ROW_TWICE, Record};
 use hansa_jepsen_check::workload::{keyspaces, split_row};
 
-use super::clients::{self, REGISTERS, SHARDS, split_key};
+use super::clients::{self, REGISTERS, split_key};
 
 /// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
 #[doc(hidden)]
@@ -86,17 +86,10 @@ pub(crate) enum Progress {
 }
 
 impl Several {
-    /// Like [`Several::of_in`], with [`SHARDS`] shards.
-    #[must_use]
-    #[deprecated(note = "assumes the default number of shards: use `of_in`")]
-    pub fn of(record: &Record, level: Level, context: Context) -> Option<Several> {
-        Several::of_in(SHARDS, record, level, context)
-    }
-
     /// Creates a multi-request operation. Returns `None` if the operation needs only one request or has an invalid
     /// argument.
     #[must_use]
-    pub fn of_in(shards: u16, record: &Record, level: Level, context: Context) -> Option<Several> {
+    pub fn of(shards: u16, record: &Record, level: Level, context: Context) -> Option<Several> {
         let key = record.key.as_deref()?;
         let way = match (record.op, record.rows()) {
             (Op::BatchGet, Some(rows)) => Way::SideBySide {

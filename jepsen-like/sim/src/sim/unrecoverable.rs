@@ -1,7 +1,6 @@
 //! A node that lost the only voting replica of a keyspace votes again, and reports exactly that keyspace's shards as unrecoverable.
 
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::ShardId;
 use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
@@ -28,8 +27,7 @@ fn violation(world: &World, node: &Node) -> Option<String> {
     let stored = |key: &[u8]| u64::from_record(&node.disk.get(Family::Meta, key).ok()??).ok();
     let number = node.id.0;
     if let Some(obstacle) = replica.status(now).obstacle {
-        let may_recover = stored(layout::FORMAT) >= Some(u64::from(FORMAT_3));
-        return (may_recover && obstacle == Obstacle::TooManyLost(vec![node.id]))
+        return (obstacle == Obstacle::TooManyLost(vec![node.id]))
             .then(|| format!("node {number} does not vote because of shards that only it held"));
     }
     let topology = world.topology();

@@ -23,7 +23,6 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
@@ -207,13 +206,7 @@ fn size(message: &Message) -> u64 {
 impl World {
     /// Creates a world whose nodes and clients are about to start.
     #[must_use]
-    pub fn new(seed: u64, profile: Profile, rules: Rules) -> World {
-        World::with_sizes(seed, profile, rules, Sizes::default())
-    }
-
-    /// Like [`World::new`], with another number of shards or other batch sizes.
-    #[must_use]
-    pub fn with_sizes(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
+    pub fn new(seed: u64, profile: Profile, rules: Rules, sizes: Sizes) -> World {
         World::create(seed, profile, rules, sizes, None, None, &Outage::default())
     }
 
@@ -566,8 +559,6 @@ impl World {
         }
         if now >= self.profile.upgraded_us {
             self.start_format(id);
-        } else if self.profile.configure_us + self.profile.move_us > 0 {
-            self.deliver(id, Event::Format(FORMAT_CONFIGURED));
         }
         self.open_indexes(id);
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();

@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use hansa_consistency::mutants::Rules;
 use hansa_jepsen_check::nemesis::Nemesis;
-use hansa_jepsen_sim::matrix::{Matrix, Options, Place, State, run, run_part};
+use hansa_jepsen_sim::matrix::{Matrix, Options, Place, State, run};
+use hansa_jepsen_sim::part::Part;
 use hansa_jepsen_sim::sim::{self, scenario::Scenario};
 
 fn small(part: &str, seed: u64) -> Matrix {
@@ -16,7 +17,7 @@ fn small(part: &str, seed: u64) -> Matrix {
         only: Some(part.to_owned()),
     };
     let run_one = |scenario: &Scenario| sim::run_scenario(scenario, Rules::default(), |_| {});
-    run(&options, run_one, |_, _, _| {})
+    run(&options, Part::WHOLE, run_one, |_, _, _| {})
 }
 
 #[test]
@@ -59,7 +60,7 @@ fn run_without_a_successful_operation_is_red() {
         run.history.records.clear();
         run
     };
-    let matrix = run(&options, nothing, |_, _, _| seen += 1);
+    let matrix = run(&options, Part::WHOLE, nothing, |_, _, _| seen += 1);
     assert_eq!((matrix.count('R'), seen), (1, 1));
 }
 
@@ -72,7 +73,7 @@ fn cells_beyond_the_time_budget_are_not_run() {
         only: Some("register strong".to_owned()),
     };
     let run_one = |scenario: &Scenario| sim::run_scenario(scenario, Rules::default(), |_| {});
-    let matrix = run(&options, run_one, |_, _, _| {});
+    let matrix = run(&options, Part::WHOLE, run_one, |_, _, _| {});
     assert!(matrix.count('-') > 20, "{}", matrix.table());
     assert!(!matrix.never_hit().is_empty());
 }
@@ -87,7 +88,7 @@ fn each_cell_runs_in_exactly_one_part() {
     };
     let run_one = |scenario: &Scenario| sim::run_scenario(scenario, Rules::default(), |_| {});
     let [first, second] =
-        ["1/2", "2/2"].map(|part| run_part(&options, part.parse().unwrap(), run_one, |_, _, _| {}));
+        ["1/2", "2/2"].map(|part| run(&options, part.parse().unwrap(), run_one, |_, _, _| {}));
     assert!(first.count('-') > 0 && second.count('-') > 0);
     for (one, other) in first.cells.iter().zip(&second.cells) {
         assert_eq!(one.place, other.place);

@@ -4,8 +4,8 @@
 
 mod node;
 
-use hansa_jepsen::disk::{Entries, Settings};
-use hansa_jepsen::nemesis::{Data, Disk as Fault};
+use hansa_jepsen_check::nemesis::{Data, Disk as Fault};
+use hansa_jepsen_cluster::disk::{Entries, Settings};
 
 use self::node::{Accident, Outcome};
 use crate::say::say;

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hansa_client::{Client, Consistency};
-use hansa_jepsen::cluster::{Addresses, Ports};
-use hansa_jepsen::disk::Settings;
-use hansa_jepsen::nemesis::{Data, Disk as Fault};
-use hansa_jepsen::random::Random;
+use hansa_jepsen_check::nemesis::{Data, Disk as Fault};
+use hansa_jepsen_check::random::Random;
+use hansa_jepsen_cluster::cluster::{Addresses, Ports};
+use hansa_jepsen_cluster::disk::Settings;
 use hansa_test_support::{Running, append_to, log_end};
 
 use crate::disk_support::{Bench, bench_with};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use hansa_jepsen::disk::{self, Disk, Settings};
+use hansa_jepsen_cluster::disk::{self, Disk, Settings};
 use tempfile::TempDir;
 
 use crate::say::say;

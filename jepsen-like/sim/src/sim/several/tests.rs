@@ -20,7 +20,7 @@ fn reply(answer: Answer, staleness_ms: Option<u64>) -> Result<Reply, Refusal> {
 
 fn walk(key: &str) -> Several {
     let record = Record::invoked(1, Op::Scan, key, Asked::Session, 1);
-    Several::of_in(SHARDS, &record, Level::Session, Context::new()).unwrap()
+    Several::of(SHARDS, &record, Level::Session, Context::new()).unwrap()
 }
 
 fn page(keys: &[&str], next: Option<&'static [u8]>) -> Answer {
@@ -60,7 +60,7 @@ fn one_rejected_request_fails_a_batch() {
     let mut record = Record::invoked(1, Op::BatchGet, "registers/", Asked::Session, 1);
     let keys = ["registers/a", "registers/b"].map(|key| (key.to_owned(), Held::default()));
     record.value = Some(Datum::Rows(keys.into()));
-    let mut batch = Several::of_in(SHARDS, &record, Level::Session, Context::new()).unwrap();
+    let mut batch = Several::of(SHARDS, &record, Level::Session, Context::new()).unwrap();
     let mut number = 10;
     let requests = batch.first_requests(|| {
         number += 1;

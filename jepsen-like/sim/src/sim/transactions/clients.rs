@@ -153,8 +153,7 @@ impl Transactions {
     ) -> usize {
         // The final requests must succeed.
         if matches!(method, Method::Transact) && world.now_us < world.profile.load_us {
-            let can_keep_ttl = world.now_us >= self.settings.format_5_from_us;
-            self.add_options(&mut operation, can_keep_ttl);
+            self.add_options(&mut operation);
         }
         let (number, sender) = (self.requests.len(), &mut self.clients[client]);
         let node = world.nodes.get(&sender.node);

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, Row};
@@ -74,7 +73,7 @@ struct Hosted {
     results: Vec<Option<Result<Reply, Refusal>>>,
 }
 
-/// The row of a call's record in stored format 4, unless the call is regional. This does not use the core's function.
+/// The row of a call's record, unless the call is regional. This does not use the core's function.
 fn record_of(call: &Call) -> Option<Row> {
     let id = call.request_id.filter(|_| call.region.is_none())?;
     let lowest = call.targets.iter().map(|it| &it.row).min()?;
@@ -136,13 +135,8 @@ impl Transactions {
         let node = &world.nodes[&host.node];
         let Some(replica) = &node.replica else { return };
         call.deadline += node.now(world.now_us).monotonic;
-        call.describe(
-            inspection::topology(replica),
-            world.now_us >= self.settings.format_5_from_us
-                && Capability::TransactionGroups.is_in(world.format_of(host.node)),
-        );
-        call.allows_session_reads =
-            call.allows_groups && Capability::SessionsInOutage.is_in(world.format_of(host.node));
+        call.describe(inspection::topology(replica), true);
+        call.allows_session_reads = true;
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());

@@ -49,9 +49,9 @@ fn options_of(request: &ClientRequest) -> Vec<Count> {
 
 impl Transactions {
     /// Adds options to a new transaction. Conditions are based on the latest reply about their row, so they often fail.
-    pub(super) fn add_options(&mut self, operation: &mut Operation, can_keep_ttl: bool) {
+    pub(super) fn add_options(&mut self, operation: &mut Operation) {
         let random = &mut self.option_random;
-        let keeps_ttl = can_keep_ttl && random.chance(250);
+        let keeps_ttl = random.chance(250);
         for item in &mut operation.items {
             item.keeps_ttl = keeps_ttl && matches!(item.change, Some(ItemChange::Put(_)));
             if operation.body.is_some() && item.change.is_some() && random.chance(TTL_PERMILLE) {

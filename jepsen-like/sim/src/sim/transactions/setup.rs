@@ -94,8 +94,6 @@ pub(in crate::sim) struct Settings {
     forwards: bool,
     /// The time at which the first region dies, in microseconds. If present, only that region stores the second keyspace.
     pub(super) narrow_lost_us: Option<u64>,
-    /// The time from which coordinators use stored format 5, in microseconds. The replicas always accept it.
-    pub(super) format_5_from_us: u64,
     /// Whether most requests start at one node, so that groups form.
     pub(super) shares_node: bool,
     /// If present, requests start only at multiples of this interval, in microseconds, and most of them write.
@@ -185,7 +183,6 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         },
         forwards: profile.regions > 2 && profile.move_us == 0 && pick(&[0, 0, 0, 1]) == 1,
         narrow_lost_us: None,
-        format_5_from_us: 0,
         shares_node: false,
         burst_every_us: None,
         has_function: false,
@@ -256,13 +253,10 @@ pub(super) fn collects_early(profile: &Profile) -> bool {
 }
 
 impl Settings {
-    /// Draws the stored format of the coordinators, and the features that the clients use.
-    pub(in crate::sim) fn vary_calls(&mut self, load_us: u64, random: &mut Random) {
-        self.format_5_from_us = match random.below(8) {
-            0 => u64::MAX,
-            1 => load_us / 2,
-            _ => 0,
-        };
+    /// Draws the features that the clients use.
+    pub(in crate::sim) fn vary_calls(&mut self, random: &mut Random) {
+        // This unused draw keeps the runs of the stored seeds.
+        random.below(8);
         self.has_function = random.chance(300);
         self.shares_node = random.chance(400) && !self.is_regional && !self.creates_index();
         if self.shares_node {
@@ -277,13 +271,10 @@ impl Settings {
         // With the usual number of faults, few attempts of a group would reach their commit.
         profile.fault_every_us = profile.fault_every_us.max(3_000_000);
         profile.load_us = profile.load_us.max(BURST_LOAD_US);
-        let load_us = profile.load_us;
-        self.burst_every_us = Some(load_us / BURST_INTERVALS);
+        self.burst_every_us = Some(profile.load_us / BURST_INTERVALS);
         (self.shares_node, self.clients, self.keys) = (true, BURST_CLIENTS, 2);
         // A hurried call could use up its deadline in the queue, and the progress check ignores that failure.
         self.is_hurried = false;
-        // Stored format 4 has no groups.
-        self.format_5_from_us = self.format_5_from_us.min(load_us / 2);
     }
 
     pub(in crate::sim) fn loses_narrow_region(&self) -> bool {

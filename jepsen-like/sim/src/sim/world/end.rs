@@ -136,7 +136,7 @@ impl World {
     }
 
     fn ask_final(&mut self, key: &str, id: NodeId) {
-        let Some(request) = clients::final_request_in(self.shards(), key) else {
+        let Some(request) = clients::final_request(self.shards(), key) else {
             return;
         };
         let region = self.nodes.get(&id).map_or(0, |n| n.region.0);
@@ -174,7 +174,7 @@ impl World {
     /// The etag that a final read has missed, because the row's tombstone was retired while the read was forwarded. The final reads of
     /// the other nodes have returned that etag.
     fn tombstone_retired_during(&self, read: &Record) -> Option<String> {
-        let request = clients::final_request_in(self.shards(), read.key.as_deref()?)?;
+        let request = clients::final_request(self.shards(), read.key.as_deref()?)?;
         self.retired
             .etag_since(request.command.row()?, read.invoke_ns)
     }

@@ -1,13 +1,10 @@
 //! Connects the [change stream readers](crate::sim::readers) to the event loop.
 
 use bytes::Bytes;
-use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::{FORMAT_3, Placement, Stage};
+use hansa_consistency::configuration::{Placement, Stage};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
-use hansa_consistency::layout;
 use hansa_consistency::message::{History, Message};
-use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::{Retention, Standing};
 use hansa_consistency::request::{Answer, Level, Refusal, Reply};
 use hansa_consistency::topology::ValueType;
@@ -107,9 +104,7 @@ impl World {
                 && placement.stage() == Some(Stage::Learning)
                 && placement.is_learner(id)
         });
-        let format = node.disk.get(Family::Meta, layout::FORMAT).ok().flatten();
-        let format = format.and_then(|it| u64::from_record(&it).ok());
-        match is_first_copy && format >= Some(u64::from(FORMAT_3)) {
+        match is_first_copy {
             true => history.shard_moved(id, page.shard, newest),
             false => history.rows_copied(id, page.shard.keyspace, newest),
         }

@@ -34,7 +34,7 @@ fn setups(mut setup: Setup, all: &[Cap], cap: &Cap) -> [Setup; 2] {
 }
 
 fn start(seed: u64, setup: Setup) -> World {
-    let mut world = World::with_sizes(seed, setup.profile, Rules::default(), setup.sizes);
+    let mut world = World::new(seed, setup.profile, Rules::default(), setup.sizes);
     world.cancel_in_any_seed(seed);
     world
 }

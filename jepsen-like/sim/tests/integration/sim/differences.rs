@@ -13,7 +13,7 @@ fn differences_remain_until_repair_merges_them() {
     for seed in 1..=6 {
         let mut setup = Focus::Differences.setup(seed, Some(Shape::Torn));
         (setup.profile.load_us, setup.profile.faults) = (3_000_000, Faults::default());
-        let mut world = World::with_sizes(seed, setup.profile, Rules::default(), setup.sizes);
+        let mut world = World::new(seed, setup.profile, Rules::default(), setup.sizes);
         let versions = run_load(&mut world);
         world.run_until(world.now_us + 4_000_000);
         world.heal();

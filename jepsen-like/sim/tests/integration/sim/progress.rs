@@ -3,12 +3,12 @@
 use hansa_consistency::mutants::Rules;
 use hansa_jepsen_sim::sim::focus::Focus;
 use hansa_jepsen_sim::sim::progress::fixed_failures;
-use hansa_jepsen_sim::sim::{CLOCK_OUTAGE_SEEDS, run_focused};
+use hansa_jepsen_sim::sim::{CLOCK_OUTAGE_SEEDS, run_with_report};
 
 #[test]
 fn progress_continues_after_wrong_clocks_are_corrected() {
     for seed in CLOCK_OUTAGE_SEEDS {
-        let run = run_focused(seed, Rules::default(), None, Some(Focus::Outages), |_| {});
+        let run = run_with_report(seed, Rules::default(), None, Some(Focus::Outages), |_| {}).0;
         assert_eq!(run.violations, [], "seed {seed}");
     }
 }
@@ -16,7 +16,7 @@ fn progress_continues_after_wrong_clocks_are_corrected() {
 /// In this run, two nodes need more than 15 seconds to join, because an evicted region returns during the rebalancing.
 #[test]
 fn progress_continues_for_streams_at_a_joining_node() {
-    let run = run_focused(76, Rules::default(), None, Some(Focus::Outages), |_| {});
+    let run = run_with_report(76, Rules::default(), None, Some(Focus::Outages), |_| {}).0;
     assert_eq!(run.violations, []);
 }
 
