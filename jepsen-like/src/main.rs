@@ -7,9 +7,9 @@ use clap::{Parser, Subcommand};
 use hansa_jepsen_bench::commands as benchmarks;
 use hansa_jepsen_check::commands::{check, exit_code, export};
 use hansa_jepsen_cluster::commands;
-#[cfg(feature = "mutants")]
-use hansa_jepsen_sim::args::MutantsArgs;
 use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SearchArgs, SimArgs};
+#[cfg(feature = "mutants")]
+use hansa_jepsen_sim::commands::mutants::MutantsArgs;
 
 #[derive(Parser)]
 #[command(version, about = ABOUT, after_help = EXAMPLES)]

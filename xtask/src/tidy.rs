@@ -29,7 +29,7 @@
 //! | [`tokens`] | There is no unfinished code, unexplained disabled test or silenced unused-code warning. |
 //! | [`text`] | There are no leftover notes, machine paths, registry hosts or non-ASCII characters in code. |
 //! | [`docs`] | Each document has one title, and links and file names resolve. |
-//! | [`mutants`] | The documented tables of mutants match the code. |
+//! | [`mutants`] | The documented tables of mutants and their stored seeds match the code. |
 //! | [`scripts`] | Scenario scripts have unique names. |
 //! | [`long_tests`] | The long tests that take turns in CI exist. |
 //!

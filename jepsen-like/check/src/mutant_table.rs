@@ -74,13 +74,8 @@ impl MutantRow {
         all.into_iter().flatten()
     }
 
-    /// Whether no engine tests this mutant, because the core's scenario scripts cover it.
-    fn is_left_to_scripts(&self) -> bool {
-        self.asked().next().is_none()
-    }
-
     fn escaped(&self) -> bool {
-        !self.is_left_to_scripts() && self.asked().all(MutantVerdict::escaped)
+        self.asked().all(MutantVerdict::escaped)
     }
 
     /// Whether a run without the mutant has violated a property.
@@ -101,14 +96,16 @@ impl MutantRow {
             Some(it) if it.caught => {
                 let what = it.checker.as_deref().unwrap_or_default();
                 let what: String = what.chars().take(24).collect();
-                format!("schedule {}: {what}", it.runs)
+                format!("seed {}: {what}", it.seed.unwrap_or_default())
             }
             Some(it) => format!("NOT in {} schedules", it.runs),
         };
-        let simulator = self.simulator.as_ref().map(|it| it.describe("run"));
-        let simulator = match self.is_left_to_scripts() {
-            true => "left to a script of the core".to_owned(),
-            false => simulator.unwrap_or_else(|| "-".to_owned()),
+        let simulator = match &self.simulator {
+            None => "-".to_owned(),
+            Some(it) => match it.seed {
+                Some(seed) => format!("seed {seed}, {}", it.describe("run")),
+                None => it.describe("run"),
+            },
         };
         println!("{:<34} {model:<44} {simulator}", self.rule);
     }
@@ -134,8 +131,7 @@ pub fn print_summary(rows: &[MutantRow]) -> bool {
         }
     }
     let caught = rows.iter().filter(|row| row.asked().any(|it| it.caught));
-    let asked = rows.iter().filter(|row| !row.is_left_to_scripts());
-    println!("caught {} of {}", caught.count(), asked.count());
+    println!("caught {} of {}", caught.count(), rows.len());
     escaped.is_empty() && failed.is_empty()
 }
 

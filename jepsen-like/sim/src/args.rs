@@ -237,49 +237,6 @@ impl ModelArgs {
     }
 }
 
-/// Options of the `mutants` command.
-#[cfg(feature = "mutants")]
-#[derive(Args, Debug)]
-pub struct MutantsArgs {
-    /// Maximum number of simulated runs per mutant; models run 20 times as many schedules.
-    #[arg(long, default_value_t = commands::mutants::FULL_BUDGET)]
-    budget: u64,
-    /// Run only the mutants whose name contains this text. With a full name, the simulator also searches for a mutant that is left to scripts.
-    #[arg(long)]
-    pub only: Option<String>,
-    /// Search for only one part of the mutants without a script, such as 2/16, in the models and the simulator.
-    ///
-    /// --budget then limits only the simulator. A mutant that the simulator misses is reported, but is not a failure.
-    #[arg(long, value_name = "NUMBER/COUNT", conflicts_with = "only")]
-    sample: Option<Part>,
-    /// Write the results to this file as JSON: each mutant, the checker that detected it, and the number of runs.
-    #[arg(long)]
-    json: Option<PathBuf>,
-}
-
-#[cfg(feature = "mutants")]
-impl MutantsArgs {
-    /// Searches for the mutants with the models and the simulator, and returns whether all were detected.
-    ///
-    /// # Errors
-    /// Fails if no mutant matches `--only`, or the results cannot be written.
-    pub fn run(self) -> anyhow::Result<bool> {
-        let json = self.create_json()?;
-        match self.sample {
-            Some(part) => commands::mutants::sample::run(part, self.budget, json),
-            None => commands::mutants::mutants(self.budget, self.only.as_deref(), json),
-        }
-    }
-
-    /// Creates the file that `--json` names, if any.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be created.
-    pub fn create_json(&self) -> anyhow::Result<Option<File>> {
-        self.json.as_deref().map(create).transpose()
-    }
-}
-
 fn create(path: &Path) -> anyhow::Result<File> {
     File::create(path).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use hansa_jepsen_check::commands::exit_code;
-#[cfg(feature = "mutants")]
-use hansa_jepsen_sim::args::MutantsArgs;
 use hansa_jepsen_sim::args::{MatrixArgs, ModelArgs, SearchArgs, SimArgs};
+#[cfg(feature = "mutants")]
+use hansa_jepsen_sim::commands::mutants::MutantsArgs;
 
 #[derive(Parser)]
 #[command(name = "hansa-sim", version, about = ABOUT, after_help = EXAMPLES)]

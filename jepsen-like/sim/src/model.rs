@@ -78,9 +78,11 @@ use hansa_consistency::mutants::Rules;
 use hansa_jepsen_check::parallel::in_parallel;
 use xxhash_rust::xxh3::Xxh3;
 
-pub use mutants::mutants;
 #[cfg(feature = "mutants")]
-pub use mutants::{Caught, catch};
+pub use mutants::catch;
+#[cfg(feature = "mutants")]
+pub(crate) use mutants::has_mutant;
+pub use mutants::mutants;
 
 /// The options of a model run.
 #[derive(Clone, Copy, Debug)]

@@ -689,7 +689,8 @@ fn search_new_seeds(root: &Path, _: Scope) -> anyhow::Result<bool> {
 }
 
 fn search_mutants(root: &Path, _: Scope) -> anyhow::Result<bool> {
-    succeeds(Command::new(build_simulator(root)?).arg("mutants"))
+    let mut command = Command::new(build_simulator(root)?);
+    succeeds(command.arg("mutants").current_dir(root))
 }
 
 /// Builds `hansa-sim` with mutants, in the profile `search`, and returns its path. The build takes less time than it saves in a long run.

@@ -30,15 +30,22 @@ const MODELS: [&str; 2] = [
 /// The file that lists the mutant runs with real processes.
 const ROUNDS: &str = "jepsen-like/cluster/src/run/mutants/list.rs";
 
-/// Checks that the tables match the code, and that every mutant has a test that detects it.
+/// The file with the seed that detects each mutant. Each line starts with a mutant's name.
+const SEEDS: &str = "jepsen-like/sim/mutant-seeds.txt";
+
+/// The mutant of the simulator's disk, which the core does not declare.
+const LYING_SYNC: &str = "LyingSync";
+
+/// Checks that the tables and the stored seeds match the code, and that every mutant has a test that detects it.
 pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
-    let mut violations = Vec::new();
+    let mut violations = check_seeds(tree).unwrap_or_default();
     let Some((written, now)) = tables(tree) else {
         let what = "cannot generate the tables: the mutants are not declared in the form that `xtask/src/tidy/mutants.rs` parses";
         let page = tree
             .file(PAGE)
             .map(|_| Violation::new(PAGE, 1, "mutants", what.to_owned()));
-        return page.into_iter().collect();
+        violations.extend(page);
+        return violations;
     };
     let differs = |(_, (one, other)): &(usize, (&str, &str))| one != other;
     let lines = written.lines().zip(now.lines());
@@ -54,6 +61,26 @@ pub(crate) fn check(tree: &Tree) -> Vec<Violation> {
         violations.push(Violation::new(CORE.1, 1, "mutants", what));
     }
     violations
+}
+
+/// Reports the stored seeds of unknown mutants. `None` if the seeds or the declarations are missing.
+fn check_seeds(tree: &Tree) -> Option<Vec<Violation>> {
+    let rules = rules(tree, CORE.0, CORE.1)?;
+    let unknown = |(line, number): (&str, usize)| {
+        let name = line.split_whitespace().next()?;
+        let is_known = name == LYING_SYNC || rules.iter().any(|it| it.name == name);
+        (!is_known && !name.starts_with('#')).then(|| {
+            let what = format!("`{name}` is not a mutant: delete this line");
+            Violation::new(SEEDS, number, "mutants", what)
+        })
+    };
+    Some(
+        text(tree, SEEDS)?
+            .lines()
+            .zip(1..)
+            .filter_map(unknown)
+            .collect(),
+    )
 }
 
 /// Regenerates the tables from the code.

@@ -882,6 +882,24 @@ fn mutant_tables_are_regenerated_from_the_code() {
 }
 
 #[test]
+fn stored_seeds_name_only_known_mutants() {
+    let (_folder, tree) = plant(&[
+        (
+            "consistency/src/mutants.rs",
+            "//! R.\nrules! {\n    /// A rule.\n    One: Simulator;\n}\n",
+        ),
+        (
+            "jepsen-like/sim/mutant-seeds.txt",
+            "# Seeds.\nLyingSync simulator 1\nOne simulator 2\nTwo model 3\n",
+        ),
+    ]);
+    assert_eq!(
+        short(mutants::check(&tree)),
+        ["jepsen-like/sim/mutant-seeds.txt:4: mutants"]
+    );
+}
+
+#[test]
 fn scripts_in_different_folders_must_have_different_names() {
     let first = ("consistency/tests/scripts/clocks/a_claim.txt", "# A\n");
     let longer = ("consistency/tests/scripts/seals/not_a_claim.txt", "# B\n");

@@ -4,6 +4,9 @@ use hansa_consistency::mutants::Mutant;
 #[cfg(feature = "mutants")]
 use hansa_consistency::mutants::Rules;
 
+#[cfg(feature = "mutants")]
+use super::{ModelOptions, ModelViolation, script, seal};
+
 /// Returns the mutants that the model must detect, each with the anomaly that it causes.
 #[must_use]
 pub fn mutants() -> Vec<(Mutant, &'static str)> {
@@ -144,45 +147,34 @@ const MUTANTS: &[(Mutant, &str)] = &[
     ),
 ];
 
-/// How a mutant was detected.
+/// Returns whether this model or the model of log sealing implements the mutant.
 #[cfg(feature = "mutants")]
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Caught {
-    /// The number of schedules, including the one that detected the mutant. A scripted schedule counts as one.
-    pub schedules: u64,
-    /// The violated invariant and the observed behavior.
-    pub what: String,
+pub(crate) fn has_mutant(mutant: Mutant) -> bool {
+    MUTANTS.iter().any(|it| it.0 == mutant) || seal::MUTANTS.contains(&mutant)
 }
 
-/// Runs schedules with a mutant until it is detected. Returns `None` if `budget` schedules do not detect it.
+/// Runs `schedules` seeds from `seed` on with a mutant, and returns the first violation. The model of log sealing runs the mutants that
+/// this model lacks.
 ///
-/// A mutant that random schedules rarely expose is first tested with a scripted schedule.
+/// A mutant that random schedules rarely expose is first tested with a scripted schedule, which counts as the first seed.
 #[cfg(feature = "mutants")]
 #[must_use]
-pub fn catch(mutant: Mutant, budget: u64) -> Option<Caught> {
+pub fn catch(mutant: Mutant, seed: u64, schedules: u64) -> Option<ModelViolation> {
+    if MUTANTS.iter().all(|it| it.0 != mutant) {
+        return seal::run(schedules, seed, Some(mutant)).violation;
+    }
     let rules = Rules::without(mutant);
     if mutant == Mutant::CommitAboveProves
-        && let Some(what) = super::script::commit_above_accepted(rules)
+        && let Some(what) = script::commit_above_accepted(rules)
     {
-        return Some(Caught { schedules: 1, what });
+        let trace = Vec::new();
+        return Some(ModelViolation { seed, what, trace });
     }
-    catch_randomly(mutant, budget)
-}
-
-/// Like [`catch`], but only with random schedules.
-#[cfg(feature = "mutants")]
-pub(super) fn catch_randomly(mutant: Mutant, budget: u64) -> Option<Caught> {
-    let options = super::ModelOptions {
-        schedules: budget,
-        rules: Rules::without(mutant),
-        violations_max: 1,
-        ..super::ModelOptions::default()
-    };
-    let report = super::run(options);
-    let schedules = report.schedules;
-    let first = report.violations.into_iter().next()?;
-    Some(Caught {
+    let options = ModelOptions {
         schedules,
-        what: first.what,
-    })
+        seed,
+        rules,
+        violations_max: 1,
+    };
+    super::run(options).violations.pop()
 }

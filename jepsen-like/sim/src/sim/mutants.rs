@@ -22,6 +22,8 @@ use super::{Reports, Run, run_scenario, run_setup, run_with_report};
 pub struct Candidate {
     /// Its name in reports.
     pub name: String,
+    /// `None` for the disk that ignores syncs.
+    pub(crate) mutant: Option<Mutant>,
     /// The rules with the mutant enabled.
     pub rules: Rules,
     shape: Option<Shape>,
@@ -39,8 +41,6 @@ pub struct Candidate {
 /// How a mutant was detected.
 #[derive(Debug)]
 pub struct Caught {
-    /// The number of runs until detection.
-    pub after: u64,
     /// The seed that showed it.
     pub seed: u64,
     /// The checker that detected it.
@@ -55,6 +55,7 @@ impl Candidate {
     pub fn of(mutant: Mutant) -> Candidate {
         Candidate {
             name: format!("{mutant:?}"),
+            mutant: Some(mutant),
             rules: Rules::without(mutant),
             shape: shape_for(mutant),
             focus: focus_for(mutant),
@@ -78,6 +79,7 @@ impl Candidate {
     pub fn lying_sync() -> Candidate {
         Candidate {
             name: "LyingSync".into(),
+            mutant: None,
             rules: Rules::default(),
             shape: Some(Shape::Crashing),
             focus: None,
@@ -95,12 +97,10 @@ impl Candidate {
         rules.chain([Candidate::lying_sync()]).collect()
     }
 
-    /// Returns whether the full search skips this mutant in the simulator. Such a mutant needs a specific sequence of faults, which the
-    /// core's scripts provide (`consistency/tests/integration/scripts.rs`).
-    #[must_use]
-    pub fn is_scripted(&self) -> bool {
-        let rule = Mutant::ALL.iter().find(|it| format!("{it:?}") == self.name);
-        rule.is_some_and(|rule| !rule.found_by().contains(&Finder::Simulator))
+    /// Returns whether the simulator is expected to detect this mutant.
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.mutant
+            .is_none_or(|it| it.found_by().contains(&Finder::Simulator))
     }
 
     /// The same candidate with another focus, if one is given.
@@ -159,13 +159,13 @@ impl Candidate {
         run_scenario(scenario, self.rules, self.disk)
     }
 
-    /// Runs seeds until a checker detects the mutant. Returns `None` if the budget is exhausted.
+    /// Runs `count` seeds from `first` on, until a checker detects the mutant. Returns `None` if no seed detects it.
     ///
     /// # Errors
     /// Fails if the same seed, shape and setting also violate a property without the mutant, which shows a fault in the core or in a checker.
-    pub fn catch(&self, budget: u64) -> Result<Option<Caught>, String> {
+    pub fn catch(&self, first: u64, count: u64) -> Result<Option<Caught>, String> {
         let broken = self.clone();
-        let runs = in_parallel(1, budget, move |seed| broken.run(seed, None));
+        let runs = in_parallel(first, count, move |seed| broken.run(seed, None));
         for run in runs {
             let seed = run.seed;
             let mut properties = run.violations.into_iter().map(|(by, _)| by);
@@ -179,12 +179,7 @@ impl Candidate {
                 let what = what.lines().next().unwrap_or_default();
                 return Err(format!("seed {seed} violates {property}: {what}"));
             }
-            return Ok(Some(Caught {
-                after: seed,
-                seed,
-                by,
-                also,
-            }));
+            return Ok(Some(Caught { seed, by, also }));
         }
         Ok(None)
     }

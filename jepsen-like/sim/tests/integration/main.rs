@@ -14,4 +14,6 @@
 
 mod matrix;
 mod model;
+#[cfg(feature = "mutants")]
+mod mutant_seeds;
 mod sim;

@@ -56,6 +56,6 @@ fn scripted_schedule_passes_without_mutants() {
 #[test]
 fn every_mutant_is_detected() {
     for (mutant, what) in mutants() {
-        assert!(catch(mutant, 20_000).is_some(), "{mutant:?}: {what}");
+        assert!(catch(mutant, 1, 20_000).is_some(), "{mutant:?}: {what}");
     }
 }

@@ -36,7 +36,7 @@ fn a_promise_that_a_restart_loses_shows_on_the_wire() {
 #[test]
 fn a_vote_that_the_sequence_file_does_not_cover_is_detected() {
     let caught = Candidate::of(Mutant::VoteBeforeSequence)
-        .catch(2)
+        .catch(1, 2)
         .unwrap()
         .unwrap();
     let mut properties = caught.also.iter().chain([&caught.by]);
@@ -107,7 +107,7 @@ fn selected_core_mutants_are_detected_within_60_runs() {
         Mutant::LostKeyspaceServed,
     ] {
         assert!(
-            Candidate::of(mutant).catch(60).unwrap().is_some(),
+            Candidate::of(mutant).catch(1, 60).unwrap().is_some(),
             "{mutant:?}"
         );
     }
@@ -143,7 +143,7 @@ fn a_page_with_parts_from_several_nodes_may_omit_a_row_that_only_one_of_them_has
 #[test]
 fn progress_alone_detects_a_mutant_that_forwards_only_within_its_region() {
     let caught = Candidate::of(Mutant::ForwardedOnlyWithinRegion)
-        .catch(1)
+        .catch(1, 1)
         .unwrap()
         .unwrap();
     assert!(
