@@ -513,7 +513,7 @@ impl Cluster {
             None => Vec::new(),
         };
         environment.extend(self.mutant());
-        // The nodes share one machine. This is a variable, because earlier releases reject the setting in a file.
+        // The nodes share one machine.
         environment.push(("HANSA_CACHE", "16MiB".into()));
         // A node in one of the harness's network namespaces does not listen on loopback.
         environment.push(("HANSA_INSECURE", "true".into()));

@@ -95,7 +95,6 @@ impl Attempt {
 
 /// The reason why a request did not succeed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Failure {
     /// The request was not sent.
     #[error("cannot connect: {0}")]

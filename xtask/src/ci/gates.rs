@@ -585,7 +585,7 @@ fn upgrade(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     command.args(["bad-day", "--out", "target/jepsen-upgrade", "--replace"]);
     command
         .arg("--upgrade-from")
-        .arg(earlier_release::V0_4_0.build(root)?);
+        .arg(earlier_release::build(root)?);
     command.arg("--sink-bin").arg(binary(root, "hansa-sink"));
     run_on_nodes(root, scope, &mut command)
 }
@@ -602,7 +602,7 @@ fn systemd(root: &Path, _: Scope) -> anyhow::Result<bool> {
     let mut command = acceptance(root, "systemd")?;
     let sink = binary(root, "hansa-sink");
     let current = debian_package::build(root, &target(root), Some(&sink))?;
-    let sources = earlier_release::V0_5_0.sources(root);
+    let sources = earlier_release::sources(root);
     let earlier = debian_package::build(&sources, &sources.join("target"), None)?;
     command.arg("--package").arg(current);
     succeeds(command.arg("--earlier-package").arg(earlier))
@@ -618,8 +618,8 @@ fn acceptance(root: &Path, platform: &str) -> anyhow::Result<Command> {
     let mut python = Command::new("python3");
     python.args(["-B", "-m", "deploy.acceptance", platform]);
     let mut command = with_acceptance_options(root, python)?;
-    let earlier = earlier_release::V0_5_0.build(root)?;
-    let files = earlier_release::V0_5_0.sources(root).join("deploy");
+    let earlier = earlier_release::build(root)?;
+    let files = earlier_release::sources(root).join("deploy");
     command.arg("--earlier-binary").arg(earlier);
     command.arg("--earlier-files").arg(files);
     Ok(command)

@@ -314,7 +314,6 @@ fn settings(
         metrics,
     } = addresses;
     let (name, engine) = (spec.node_name(node), &spec.engine);
-    // Omit the line when possible, so that older versions can read the file.
     let certs = if spec.secure {
         "certs = \"certs\"\n"
     } else {

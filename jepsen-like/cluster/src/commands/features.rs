@@ -101,7 +101,7 @@ pub struct BadDayArgs {
     /// Number of random pairs of conditions for each number of replicas.
     #[arg(long, default_value_t = 2, conflicts_with = "conditions", value_parser = clap::value_parser!(u8).range(..=100))]
     pairs: u8,
-    /// Instead of the cases, run a rolling upgrade and rollbacks with three replicas, from this `hansa` binary of release 0.4.0.
+    /// Instead of the cases, run a rolling upgrade and rollbacks with three replicas, from this `hansa` binary of release 0.5.0.
     #[arg(long, value_name = "BIN", conflicts_with_all = ["conditions", "replicas", "pairs"])]
     upgrade_from: Option<PathBuf>,
     /// Seed for the pairs and the requests.
@@ -220,7 +220,7 @@ fn earlier_program(path: &Path) -> anyhow::Result<PathBuf> {
     let program = path.canonicalize().ok().filter(|it| it.is_file());
     program.with_context(|| {
         format!(
-            "{} is not a file: pass the `hansa` binary of release 0.4.0 to --upgrade-from",
+            "{} is not a file: pass the `hansa` binary of release 0.5.0 to --upgrade-from",
             path.display()
         )
     })

@@ -9,7 +9,7 @@
 //! | [`probes`] | A workload that uses every feature on every shard, and checks that errors are true |
 //! | [`expected`] | The cells that are known to fail, with their causes |
 //! | [`table`] | The table of results |
-//! | [`upgrade`] | A rolling upgrade from release 0.4.0, with rollbacks |
+//! | [`upgrade`] | A rolling upgrade from release 0.5.0, with rollbacks |
 //! | `manual.rs` | Generates the manual's table of available features |
 
 use std::fs;

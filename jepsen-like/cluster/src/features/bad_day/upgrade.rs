@@ -1,10 +1,11 @@
-//! A rolling upgrade of the bad-day cluster from release 0.4.0, with two rollbacks. It follows `docs/operate/upgrade.md`.
+//! A rolling upgrade of the bad-day cluster from release 0.5.0, with two rollbacks and replaced disks. It follows
+//! `docs/operate/upgrade.md`.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use hansa_consistency::configuration::{FORMAT_5, FORMAT_7};
+use hansa_consistency::configuration::{FORMAT_6, FORMAT_7};
 use hansa_jepsen_check::nemesis::{Layout, NodeIndex};
 
 use super::{Selection, add_workloads, clear_folders, plan};
@@ -27,17 +28,21 @@ fn deploy(version: Version, nodes: &[NodeIndex]) -> Step {
     Step::of([Op::Deploy(version, nodes.to_vec())]).lasting(Duration::ZERO)
 }
 
-/// Returns the steps after each of which the cluster must still write format 5, and the step that switches it to format 7.
+/// Returns the steps after each of which the cluster must still write format 6, and the step that switches it to format 7.
 fn steps() -> (Vec<Step>, Step) {
     use Version::{Current, Earlier};
-    let limited = Version::Limited(FORMAT_5);
+    let limited = Version::Limited(FORMAT_6);
     // Each zone has one node of every region.
     let zones = [[0, 3, 6], [1, 4, 7], [2, 5, 8]];
     let before = vec![
         Step::of([]),
         // Without `format_max`, one old node keeps a rollback possible.
         deploy(Current, &[0, 1, 2]),
+        // An empty node of the new version must write the cluster's format. The rollback then opens its store.
+        Step::of([Op::LoseDisk(1)]),
         deploy(Current, &[3, 4, 6, 7, 8]),
+        // The last old node must recover from new nodes, which must not switch while it is empty.
+        Step::of([Op::LoseDisk(5)]),
         deploy(Earlier, &[8, 7, 6, 4]),
         deploy(Earlier, &[3, 2, 1, 0]),
         // With `format_max`, a rollback is possible after all nodes are upgraded.
@@ -79,12 +84,12 @@ pub(crate) async fn run(
 }
 
 async fn upgrade(run: &mut Run, selection: &Selection) -> Result<()> {
-    let is_earlier = await_format(&run.stage, FORMAT_5).await;
-    is_earlier.context("pass the `hansa` binary of release 0.4.0 to --upgrade-from")?;
+    let is_earlier = await_format(&run.stage, FORMAT_6).await;
+    is_earlier.context("pass the `hansa` binary of release 0.5.0 to --upgrade-from")?;
     add_workloads(run, selection).await.context("Setup")?;
     let (before, switch) = steps();
     for step in &before {
-        play(run, step, FORMAT_5).await?;
+        play(run, step, FORMAT_6).await?;
     }
     play(run, &switch, FORMAT_7).await?;
     // Each node must recover from a store that both versions have written.
@@ -133,7 +138,7 @@ mod tests {
         let mut states = vec![vec![Version::Earlier; LAYOUT.nodes()]];
         for op in before.iter().chain([&switch]).flat_map(|it| &it.ops) {
             let Op::Deploy(version, nodes) = op else {
-                panic!("unexpected operation {op:?}");
+                continue;
             };
             for node in nodes {
                 let mut state = states.last().unwrap().clone();
@@ -149,10 +154,30 @@ mod tests {
             [
                 Version::Earlier,
                 Version::Earlier,
-                Version::Limited(FORMAT_5),
+                Version::Limited(FORMAT_6),
                 Version::Current
             ]
         );
         assert_eq!(states.last(), Some(&vec![Version::Current; LAYOUT.nodes()]));
+    }
+
+    #[test]
+    fn upgrade_replaces_a_disk_of_each_version_while_versions_are_mixed() {
+        let (mut versions, mut replaced) = (vec![Version::Earlier; LAYOUT.nodes()], Vec::new());
+        for op in steps().0.into_iter().flat_map(|it| it.ops) {
+            match op {
+                Op::Deploy(version, nodes) => {
+                    for node in nodes {
+                        versions[node] = version;
+                    }
+                }
+                Op::LoseDisk(node) => {
+                    assert!(versions.iter().any(|it| *it != versions[node]));
+                    replaced.push(versions[node]);
+                }
+                _ => panic!("unexpected operation {op:?}"),
+            }
+        }
+        assert_eq!(replaced, [Version::Current, Version::Earlier]);
     }
 }

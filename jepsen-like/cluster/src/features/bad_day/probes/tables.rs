@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use hansa_consistency::availability::Feature;
 use serde_json::{Value, json};
@@ -30,21 +30,13 @@ const LIFETIME_S: u64 = 300;
 pub(super) struct Tables {
     nodes: Vec<SocketAddr>,
     key: AccessKey,
-    stream_arn: Value,
     readers: Vec<Reader>,
-}
-
-/// A reader's position in one shard.
-#[derive(Clone)]
-struct Position {
-    shard: Value,
-    /// Null if the shard has closed, and the reader has received all of its records.
-    iterator: Value,
 }
 
 /// The stream reader in one region.
 struct Reader {
-    positions: RefCell<Vec<Position>>,
+    /// The iterator of each shard.
+    iterators: RefCell<Vec<Value>>,
     /// The start of the newest round whose item has arrived, in Unix milliseconds.
     newest_ms: Cell<u64>,
     /// The new image of each item's last record.
@@ -85,11 +77,6 @@ fn item_key(task: Task<'_>) -> Value {
     json!({"S": format!("{}-{number}", task.place.region)})
 }
 
-/// Returns the request for an iterator at the oldest record of a shard.
-fn shard_start(arn: &Value, shard: &Value) -> Value {
-    json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"})
-}
-
 /// Returns the items by their keys. The stream of a restored table starts empty, and its first records must follow these images.
 async fn scan_images(connection: &mut Connection) -> Result<BTreeMap<String, Value>> {
     let mut request = json!({"TableName": TABLE, "ConsistentRead": true});
@@ -120,16 +107,16 @@ impl Tables {
         if current["TimeToLiveDescription"]["TimeToLiveStatus"] != "ENABLED" {
             connection.call("UpdateTimeToLive", &expiry).await?;
         }
-        let mut positions = Vec::new();
+        let mut iterators = Vec::new();
         for shard in connection.stream_shards(&arn).await? {
-            let start = shard_start(&arn, &shard);
-            let iterator =
-                connection.call("GetShardIterator", &start).await?["ShardIterator"].take();
-            positions.push(Position { shard, iterator });
+            let start =
+                json!({"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"});
+            let mut reply = connection.call("GetShardIterator", &start).await?;
+            iterators.push(reply["ShardIterator"].take());
         }
         let images = retry(async || scan_images(&mut connection).await).await?;
         let reader = |_| Reader {
-            positions: RefCell::new(positions.clone()),
+            iterators: RefCell::new(iterators.clone()),
             newest_ms: Cell::default(),
             images: RefCell::new(images.clone()),
             is_restored: !images.is_empty(),
@@ -138,7 +125,6 @@ impl Tables {
         Ok(Tables {
             nodes,
             key: key.clone(),
-            stream_arn: arn,
             readers: PLACES.map(reader).into(),
         })
     }
@@ -161,44 +147,19 @@ impl Tables {
             .map(drop)
     }
 
-    /// Returns the start of a closed shard's child. Shards close when a cluster switches to stored format 5.
-    async fn open_child(&self, task: Task<'_>, parent: &Value) -> Result<Position> {
-        let request = json!({"StreamArn": self.stream_arn});
-        let stream = self.call(task, "DescribeStream", request).await?;
-        let shards = stream["StreamDescription"]["Shards"].as_array();
-        let child = shards
-            .into_iter()
-            .flatten()
-            .find(|it| it["ParentShardId"] == *parent);
-        let child =
-            child.with_context(|| format!("the closed shard {parent} does not have a child"))?;
-        let shard = child["ShardId"].clone();
-        let start = shard_start(&self.stream_arn, &shard);
-        let iterator = self.call(task, "GetShardIterator", start).await?["ShardIterator"].take();
-        Ok(Position { shard, iterator })
-    }
-
     /// Reads each shard once. Succeeds if a write has arrived that the task's region began after the start of this round.
     async fn read_stream(&self, task: Task<'_>) -> Result<()> {
         let (reader, region) = (
             &self.readers[task.place.region],
             task.place.region.to_string(),
         );
-        let positions = reader.positions.borrow().clone();
-        let reads = positions
+        let iterators = reader.iterators.borrow().clone();
+        let reads = iterators
             .into_iter()
             .enumerate()
-            .map(async |(index, mut position)| {
-                if position.iterator.is_null() {
-                    position = self.open_child(task, &position.shard).await?;
-                }
-                let mut page = self
-                    .call(
-                        task,
-                        "GetRecords",
-                        json!({"ShardIterator": position.iterator}),
-                    )
-                    .await?;
+            .map(async |(index, iterator)| {
+                let request = json!({"ShardIterator": iterator});
+                let mut page = self.call(task, "GetRecords", request).await?;
                 for record in page["Records"].as_array().into_iter().flatten() {
                     reader.follow(record);
                     let item = &record["dynamodb"]["NewImage"];
@@ -211,8 +172,7 @@ impl Tables {
                             .set(reader.newest_ms.get().max(round.parse()?));
                     }
                 }
-                position.iterator = page["NextShardIterator"].take();
-                reader.positions.borrow_mut()[index] = position;
+                reader.iterators.borrow_mut()[index] = page["NextShardIterator"].take();
                 anyhow::Ok(())
             });
         try_join_all(reads).await?;
