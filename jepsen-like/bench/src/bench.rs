@@ -60,7 +60,7 @@ pub mod bars;
 mod compiler;
 pub mod cut;
 pub mod document;
-pub(crate) mod driver_cpu;
+pub mod driver_cpu;
 pub(crate) mod dynamodb;
 mod figures;
 pub mod gaps;
@@ -295,20 +295,12 @@ impl Bench {
         }
     }
 
-    /// Writes the keys of a load, waits until all nodes hold them, and measures the load.
+    /// Writes the keys of a load, waits until all nodes hold them, and measures the load. For Hansa, it also returns the CPU time of the
+    /// driver threads.
     ///
     /// # Errors
     /// When the load is invalid, or the keys cannot be written or do not reach every node.
-    pub async fn measure(&mut self, series: &str, load: &Load) -> Result<Run> {
-        Ok(self.measure_with_drivers(series, load).await?.0)
-    }
-
-    /// Like [`Bench::measure`], and also returns the CPU time of the driver threads if the database is Hansa.
-    pub(crate) async fn measure_with_drivers(
-        &mut self,
-        series: &str,
-        load: &Load,
-    ) -> Result<(Run, Option<DriverCpu>)> {
+    pub async fn measure(&mut self, series: &str, load: &Load) -> Result<(Run, Option<DriverCpu>)> {
         load.check(self.setup.layout.regions)?;
         self.database.check(&self.setup, &load.mix, &load.levels)?;
         load::fill(load, &self.connections, &self.generator).await?;

@@ -8,14 +8,11 @@ pub mod bench;
 pub mod chart;
 mod common;
 pub mod cut;
-#[doc(hidden)]
 pub mod dynamodb;
 pub mod grow;
-#[doc(hidden)]
 pub mod idle;
 pub mod indexes;
 pub mod large;
-#[doc(hidden)]
 pub mod regional;
 pub mod repair;
 pub mod security;
@@ -23,6 +20,5 @@ pub mod sites;
 pub mod space;
 pub mod streams;
 pub mod transactions;
-#[doc(hidden)]
 pub mod tune;
 pub mod versions;

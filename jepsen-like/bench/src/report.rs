@@ -44,27 +44,13 @@ const NAME_MAX: usize = 120;
 /// Characters of a version, at most.
 const VERSION_MAX: usize = 40;
 
-/// Writes the report of a benchmark.
-///
-/// # Errors
-/// When `path` cannot be written.
-pub fn write(document: &Document, path: &Path) -> anyhow::Result<()> {
-    save(&render(document), path)
-}
-
 /// Writes a rendered report or chart to a file.
 pub(crate) fn save(markup: &str, path: &Path) -> anyhow::Result<()> {
     fs::write(path, markup).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// The report as text: see [`write()`].
-#[must_use]
-pub fn render(document: &Document) -> String {
-    render_with_drivers(document, &[])
-}
-
-/// Like [`render`], with a table of the driver threads' CPU time.
-pub(crate) fn render_with_drivers(document: &Document, driver_cpu: &[DriverCpu]) -> String {
+/// Renders the report of a benchmark as HTML.
+pub(crate) fn render(document: &Document, driver_cpu: &[DriverCpu]) -> String {
     let heading = heading(&document.bars);
     let mut main = summary(document, &heading);
     main += &bars_table::section(document);

@@ -27,6 +27,5 @@ pub mod nemesis;
 pub mod network;
 pub mod parallel;
 pub mod random;
-#[doc(hidden)]
 pub mod transactions;
 pub mod workload;

@@ -139,8 +139,6 @@ pub enum Nemesis {
     /// Start a second process on a copy of a node's disk.
     ClonedNode,
     /// Remove and re-add nodes, regions and replicas, with two competing changes at a time; not included in `all`.
-    #[value(alias = "membership")]
-    #[serde(alias = "membership")]
     Topology,
     /// Upgrade and downgrade nodes one by one.
     Upgrade,

@@ -18,7 +18,6 @@ pub mod args;
 pub mod commands;
 pub mod matrix;
 pub mod model;
-#[doc(hidden)]
 pub mod part;
 pub mod shrink;
 pub mod sim;

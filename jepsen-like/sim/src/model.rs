@@ -61,7 +61,6 @@ mod mutants;
 mod proposer;
 mod reading;
 mod schedule;
-#[doc(hidden)]
 pub mod script;
 pub mod seal;
 #[cfg(test)]

@@ -65,7 +65,6 @@
 //! - [`forgotten`]: versions that restart after tombstone collection.
 
 mod backup_shapes;
-#[doc(hidden)]
 pub mod caps;
 pub(crate) mod clients;
 pub mod disk;
@@ -74,7 +73,6 @@ pub mod faults;
 mod fences;
 pub mod focus;
 pub mod forgotten;
-#[doc(hidden)]
 pub mod indexes;
 pub mod invariants;
 pub mod late_writes;
@@ -84,20 +82,16 @@ pub mod loss;
 pub mod mutants;
 pub mod network;
 pub mod node;
-#[doc(hidden)]
 pub mod options;
 mod outages;
 mod predictions;
 pub mod profile;
-#[doc(hidden)]
 pub mod progress;
 pub mod random_faults;
 pub mod readers;
-#[doc(hidden)]
 pub mod reference;
 mod rejections;
 pub mod repair;
-#[doc(hidden)]
 pub mod replies;
 pub mod scenario;
 mod sdk;
@@ -109,7 +103,6 @@ mod sites;
 pub mod sizes;
 mod stores;
 mod summaries;
-#[doc(hidden)]
 pub mod transactions;
 mod unrecoverable;
 mod wire;
@@ -131,11 +124,9 @@ use scenario::Scenario;
 use sizes::Sizes;
 use world::{Upgrade, World};
 
-#[doc(hidden)]
 pub use outages::CLOCK_OUTAGE_SEEDS;
 
 /// How long after healing all replicas must be equal, virtual microseconds.
-#[doc(hidden)]
 pub const CONVERGED_WITHIN_US: u64 = 60_000_000;
 
 /// The time in which a node reaches its peers again after a crash or a partition, in virtual microseconds. After a partition, this takes
@@ -165,7 +156,6 @@ pub struct Run {
 
 /// The results of a run's additional clients and checks. All are empty after a panic.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Reports {
     pub transactions: Option<transactions::Report>,
     pub indexes: Option<indexes::Counts>,
@@ -484,7 +474,6 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
 }
 
 /// Runs the world until the replicas have converged, or until the deadline.
-#[doc(hidden)]
 pub fn converge(world: &mut World, deadline_us: u64) {
     while world.now_us < deadline_us && !world.converged() {
         world.run_until(world.now_us + 1_000_000);

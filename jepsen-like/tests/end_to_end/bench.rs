@@ -302,7 +302,7 @@ fn a_lost_region_causes_a_gap_in_the_others_and_recovers() {
                 assert!(gap.done > gap.failed, "{gap:?}");
             }
         }
-        let after = bench.measure("after", &load).await.unwrap();
+        let (after, _) = bench.measure("after", &load).await.unwrap();
         assert_eq!(after.row(Kind::Get, ALL_REGIONS).unwrap().failed, 0);
         bench.stop().await.unwrap();
     });

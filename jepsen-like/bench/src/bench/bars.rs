@@ -370,23 +370,12 @@ pub struct Measured {
 }
 
 /// Runs all loads that the targets need, and calls `progress` after each. The targets are Hansa's, so Hansa is measured
-/// even if `databases` omits it. `long` adds the loads that take minutes.
+/// even if `databases` omits it. `long` adds the loads that take minutes. Also returns the CPU time of Hansa's driver threads
+/// under each load.
 ///
 /// # Errors
 /// As [`Bench::start`], [`Bench::measure`] and [`Bench::lose`].
-pub async fn run(
-    (setup, pace, long): (&Setup, Pace, bool),
-    databases: &[Database],
-    generator: &Handle,
-    progress: impl FnMut(&str, Database),
-) -> Result<Measured> {
-    let results =
-        run_with_drivers(setup, pace, long, false, databases, generator, progress).await?;
-    Ok(results.0)
-}
-
-/// Like [`run`], and also returns the CPU time of Hansa's driver threads under each load.
-pub(crate) async fn run_with_drivers(
+pub(crate) async fn run(
     setup: &Setup,
     pace: Pace,
     long: bool,
@@ -428,7 +417,7 @@ pub(crate) async fn run_with_drivers(
             .await?;
     }
     let mut measured = recorder.measured;
-    measured.bars = judge_with(setup, &measured.runs, has_sync_latency);
+    measured.bars = judge(setup, &measured.runs, has_sync_latency);
     measured.bars.extend(gaps::bars(&measured.losses));
     Ok((measured, recorder.driver_cpu))
 }
@@ -461,9 +450,7 @@ impl<P: FnMut(&str, Database)> Recorder<P> {
         failover: Option<Load>,
     ) -> Result<()> {
         for series in &series {
-            let (run, driver_cpu) = bench
-                .measure_with_drivers(series.name, &series.load)
-                .await?;
+            let (run, driver_cpu) = bench.measure(series.name, &series.load).await?;
             (self.progress)(series.name, run.target);
             self.measured.runs.push(run);
             self.driver_cpu.extend(driver_cpu);
@@ -497,13 +484,7 @@ fn find<'a>(runs: &'a [Run], database: Database, series: &str) -> Option<&'a Run
 }
 
 /// The targets that these runs decide, with their verdicts.
-#[must_use]
-pub fn judge(setup: &Setup, runs: &[Run]) -> Vec<Bar> {
-    judge_with(setup, runs, false)
-}
-
-/// Like [`judge`], for runs with or without an injected sync latency.
-fn judge_with(setup: &Setup, runs: &[Run], has_sync_latency: bool) -> Vec<Bar> {
+pub(crate) fn judge(setup: &Setup, runs: &[Run], has_sync_latency: bool) -> Vec<Bar> {
     let hansa = |series| find(runs, Database::Hansa, series);
     let sync = |series| hansa(series).map(|run| run.sync_p50_ms);
     let mut bars = far_bars(setup, has_sync_latency, hansa);
@@ -723,7 +704,7 @@ mod tests {
             row(Kind::Get, "eu-central", 92.5, 1.0),
             row(Kind::Get, "ap-northeast", 152.0, 1.0),
         ];
-        let bars = judge(&setup(), &[run(Database::Hansa, GET, gets)]);
+        let bars = judge(&setup(), &[run(Database::Hansa, GET, gets)], false);
         let of = |region| by(&found(&bars, &format!("strong get: p50 in {region}")).verdict);
         assert_eq!(of("us-east"), (true, 50));
         assert_eq!(of("eu-central"), (false, 50));
@@ -746,11 +727,11 @@ mod tests {
             sync_p50_ms: 4.0,
             ..run(Database::Hansa, PUT, puts)
         }];
-        let bars = judge_with(&setup(), &runs, true);
+        let bars = judge(&setup(), &runs, true);
         let of = |region| by(&found(&bars, &format!("strong put: p50 in {region}")).verdict);
         assert_eq!(of("us-east"), (true, 100));
         assert_eq!(of("eu-central"), (false, 200));
-        let plain = judge(&setup(), &runs);
+        let plain = judge(&setup(), &runs, false);
         assert!((found(&plain, "strong put: p50 in us-east").bound - 93.0).abs() < 1e-9);
     }
 
@@ -761,7 +742,7 @@ mod tests {
             run(target, LOCAL_PUT_256, rows)
         };
         let ours = puts(Database::Hansa, 18_000.0);
-        let alone = judge(&setup(), std::slice::from_ref(&ours));
+        let alone = judge(&setup(), std::slice::from_ref(&ours), false);
         let throughput = found(&alone, "eventual put, 256 clients: throughput");
         assert_eq!(by(&throughput.verdict), (false, 200_000));
         let ratio =
@@ -771,7 +752,7 @@ mod tests {
             matches!(undecided, Verdict::Undecided { .. }),
             "{undecided:?}"
         );
-        let both = judge(&setup(), &[ours, puts(Database::Etcd, 9_000.0)]);
+        let both = judge(&setup(), &[ours, puts(Database::Etcd, 9_000.0)], false);
         assert_eq!(by(&found(&both, ratio).verdict), (false, 100));
     }
 
@@ -787,7 +768,7 @@ mod tests {
             with_cpu(Database::Hansa, PUT, 1000.0),
             with_cpu(Database::Etcd, PUT, 2000.0),
         ];
-        let bars = judge(&setup(), &runs);
+        let bars = judge(&setup(), &runs, false);
         let of = |series: &str| {
             let name = format!("{series}: server CPU relative to etcd (--target hansa,etcd)");
             by(&found(&bars, &name).verdict)
@@ -811,7 +792,7 @@ mod tests {
             puts(Database::Hansa, STRONG_PUT_255, 8_000.0, 200.0),
             puts(Database::Etcd, STRONG_PUT_255, 4_000.0, 320.0),
         ];
-        let bars = judge(&setup(), &runs);
+        let bars = judge(&setup(), &runs, false);
         let of = |what: &str| by(&found(&bars, &format!("{STRONG_PUT_255}: {what}")).verdict);
         assert_eq!(
             of("throughput for each put of etcd (--target hansa,etcd)"),
@@ -837,7 +818,7 @@ mod tests {
         ];
         let verdict = |runs: &[Run], region: &str| {
             let prefix = format!("strong put: p50 over the link in {region},");
-            let mut bars = judge(&setup(), runs).into_iter();
+            let mut bars = judge(&setup(), runs, false).into_iter();
             bars.find(|bar| bar.name.starts_with(&prefix))
                 .unwrap()
                 .verdict
@@ -876,7 +857,11 @@ mod tests {
     #[test]
     fn a_region_where_nothing_succeeded_misses_its_targets() {
         let elsewhere = vec![row(Kind::Put, "us-east", 99.0, 1.0)];
-        let bars = judge(&setup(), &[run(Database::Hansa, CONTENDED, elsewhere)]);
+        let bars = judge(
+            &setup(),
+            &[run(Database::Hansa, CONTENDED, elsewhere)],
+            false,
+        );
         let starved = found(&bars, "strong put, one key: p50 in ap-northeast");
         assert_eq!(starved.verdict, Verdict::Missed { by: None });
         assert!(starved.line().contains("no operation succeeded"));
@@ -904,7 +889,9 @@ mod tests {
         let [short, _] = footprint_bars(&passed).map(|bar| bar.verdict);
         assert!(matches!(short, Verdict::Undecided { .. }), "{short:?}");
         assert!(
-            judge(&setup(), &[]).iter().all(|bar| bar.unit != "MB"),
+            judge(&setup(), &[], false)
+                .iter()
+                .all(|bar| bar.unit != "MB"),
             "it is asked for"
         );
     }
@@ -913,7 +900,7 @@ mod tests {
     fn failed_operations_miss_a_target() {
         let mut failing = row(Kind::Get, ALL_REGIONS, 1.0, 1.0);
         failing.failed = 2;
-        let bars = judge(&setup(), &[run(Database::Hansa, GET, vec![failing])]);
+        let bars = judge(&setup(), &[run(Database::Hansa, GET, vec![failing])], false);
         let bar = found(&bars, "all series: operations that failed");
         assert_eq!(by(&bar.verdict), (false, 200));
         assert!(bar.line().starts_with("MISSED"), "{}", bar.line());
@@ -923,7 +910,7 @@ mod tests {
     fn json_has_the_shape_that_is_documented() {
         let gets = vec![row(Kind::Get, "us-east", 91.5, 1.0)];
         let run = run(Database::Hansa, GET, gets);
-        let bars = judge(&setup(), std::slice::from_ref(&run));
+        let bars = judge(&setup(), std::slice::from_ref(&run), false);
         let json = serde_json::to_value(&run).unwrap();
         assert_eq!(json["target"], "hansa");
         assert_eq!(json["schedule"], "closed");

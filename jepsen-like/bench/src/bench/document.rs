@@ -15,7 +15,7 @@ use super::{Database, Run, Setup};
 /// The version of the format. Fields are added, never changed.
 pub(crate) const VERSION: u32 = 1;
 
-/// The JSON output of `bench`: the fields of a [`Document`], and the fields that were added after its release.
+/// The JSON output of `bench`: the fields of a [`Document`], the CPU time of the driver threads, and the sync latency.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Results {
     #[serde(flatten)]

@@ -8,7 +8,7 @@ use serde::Serialize;
 /// The CPU time of Hansa's driver threads in one run. The figures are `None` if a node has no driver thread, and the
 /// figures per operation are also `None` if no operation finished.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct DriverCpu {
+pub struct DriverCpu {
     /// The name of the load, as in the run.
     pub(crate) series: String,
     /// The CPU time of all drivers together, divided by the operations of the whole cluster.

@@ -133,7 +133,7 @@ async fn with_load(bench: &mut Bench, part: String, plan: &Plan, kind: Kind) -> 
         share: Share::Own,
         value_bytes: 100,
     };
-    let run = bench.measure(&part, &load).await?;
+    let (run, _) = bench.measure(&part, &load).await?;
     let measured = run.row(kind, ALL_REGIONS).zip(run.server_cpu_us_per_op);
     let (row, cpu_us) = measured.context("no operation finished")?;
     ensure!(row.failed == 0, "operations failed: {:?}", row.reasons);

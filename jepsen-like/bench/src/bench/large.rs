@@ -66,7 +66,7 @@ const UNLOADED_SECONDS_MAX: f64 = 2.0;
 pub(crate) struct DataSets {
     plan: Plan,
     results: Vec<Results>,
-    /// The failures of the document, under the name that this benchmark has released.
+    /// The failures of the document.
     not_measured: Vec<String>,
 }
 
@@ -101,9 +101,6 @@ pub(crate) async fn run(
         let version = version.with_context(|| format!("cannot run {}", program.display()))?;
         print(&format!("{}: {version}", database.name()));
         facts.versions.insert(database.name(), version);
-        if *database == Database::Hansa && !server::has_cache_setting(program)? {
-            print("hansa: this binary has no `cache` setting, and uses its fixed cache size");
-        }
     }
     let delayed: Vec<String> = plan.delayed.iter().map(name_of).collect();
     print(&format!(

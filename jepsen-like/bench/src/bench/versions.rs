@@ -186,7 +186,7 @@ impl Ratio {
     }
 }
 
-/// The JSON output of `bench versions`: the fields of a [`Document`], and the fields that were added after its release.
+/// The JSON output of `bench versions`: the fields of a [`Document`], the CPU time of the driver threads, and the ratios.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Comparison {
     #[serde(flatten)]
@@ -264,23 +264,11 @@ impl Comparison {
     }
 }
 
-/// Measures `count` rounds of every load on both binaries. In each round, each load runs for `time`.
+/// Measures `count` rounds of these loads on both binaries. In each round, each load runs for `time`.
 ///
 /// # Errors
 /// When a cluster does not start, or rejects an operation.
-pub async fn compare(
-    setup: &Setup,
-    facts: Facts,
-    before: &Path,
-    (count, time): (u64, Duration),
-) -> Result<Document> {
-    let all = Workload::value_variants();
-    let comparison = compare_workloads(setup, facts, before, all, count, time).await?;
-    Ok(comparison.document)
-}
-
-/// Like [`compare`], for the selected loads, and with the CPU time of the driver threads and all ratios.
-pub(crate) async fn compare_workloads(
+pub(crate) async fn compare(
     setup: &Setup,
     mut facts: Facts,
     before: &Path,

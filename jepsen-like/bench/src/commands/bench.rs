@@ -143,7 +143,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool> {
         println!("{json}");
     }
     if let Some(path) = &args.report {
-        let page = report::render_with_drivers(&results.document, &results.driver_cpu);
+        let page = report::render(&results.document, &results.driver_cpu);
         report::save(&page, path)?;
     }
     if let Some(path) = &args.chart {
@@ -172,7 +172,7 @@ async fn measure_on_new_cluster(
         return Ok(None);
     }
     let mut bench = Bench::start(database, setup, generator).await?;
-    let measured = timeout_at(until, bench.measure_with_drivers(name, load)).await;
+    let measured = timeout_at(until, bench.measure(name, load)).await;
     let stopped = bench.stop().await;
     let Ok(measured) = measured else {
         // A cluster whose load was cancelled does not have to stop cleanly.
@@ -371,7 +371,7 @@ impl BenchArgs {
         let progress = |what: &str, database: Database| {
             eprintln!("measured: {what} of {}", database.name());
         };
-        let (measured, driver_cpu) = bars::run_with_drivers(
+        let (measured, driver_cpu) = bars::run(
             setup,
             pace,
             self.bars_long,

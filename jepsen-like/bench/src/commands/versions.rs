@@ -8,7 +8,7 @@ use clap::Args;
 
 use super::common::{CommonArgs, run_measurement};
 use crate::bench::parts::select;
-use crate::bench::versions::{Workload, compare_workloads};
+use crate::bench::versions::{Workload, compare};
 
 /// Options of `bench versions`.
 #[derive(Args, Clone, Debug)]
@@ -40,9 +40,8 @@ pub fn versions(args: &VersionsArgs) -> Result<bool> {
     setup.layout.nodes_per_region = args.nodes.into();
     let loads = select(&args.loads);
     let time = Duration::from_secs(args.time);
-    let comparison = run_measurement(|_| {
-        compare_workloads(&setup, facts, &args.before, &loads, args.rounds, time)
-    })?;
+    let comparison =
+        run_measurement(|_| compare(&setup, facts, &args.before, &loads, args.rounds, time))?;
     let (text, bars) = (comparison.text(), &comparison.document.bars);
     args.common.print(&comparison, &text, bars)
 }

@@ -19,13 +19,13 @@ fn document(runs: Vec<Run>) -> Document {
         versions: BTreeMap::from([("hansa", "hansa 0.1.0".to_owned())]),
         ..Facts::default()
     });
-    document.bars = bars::judge(&setup(), &runs);
+    document.bars = bars::judge(&setup(), &runs, false);
     document.runs = runs;
     document
 }
 
 fn page(document: &Document) -> String {
-    let page = render(document);
+    let page = render(document, &[]);
     assert_eq!(well_formed(&page), Ok(()));
     links_lead_somewhere(&page);
     for broken in ["NaN", "inf\"", "inf ", "-inf"] {
@@ -79,7 +79,7 @@ fn report_has_a_line_per_database_and_region_and_a_verdict_per_target() {
 fn the_cpu_time_of_the_drivers_has_a_table() {
     let document = document(vec![run(Database::Hansa, "<put>", regions(1.0))]);
     let drivers = [DriverCpu::new("<put>", Some(&[1.0, 2.0]), 100_000, 8.0)];
-    let with_drivers = render_with_drivers(&document, &drivers);
+    let with_drivers = render(&document, &drivers);
     assert_eq!(well_formed(&with_drivers), Ok(()));
     let cells = "<td>30.0 \u{b5}s</td><td>20.0 \u{b5}s</td><td>25 %</td>";
     assert!(with_drivers.contains(cells));

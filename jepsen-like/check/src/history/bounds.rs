@@ -9,7 +9,6 @@ const DEADLINE: &str = "deadline_ms";
 
 impl Record {
     /// Stores the bounds that the request has.
-    #[doc(hidden)]
     pub fn set_bounds(&mut self, max_staleness: Option<Duration>, deadline: Option<Duration>) {
         for (field, bound) in [(MAX_STALENESS, max_staleness), (DEADLINE, deadline)] {
             if let Some(bound) = bound {

@@ -12,7 +12,6 @@ const RETURNED: &str = "returned";
 /// The range of a scan of one partition key. The bounds are sort keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct ScanRange {
     /// The inclusive lower bound.
     #[serde(skip_serializing_if = "Option::is_none")]

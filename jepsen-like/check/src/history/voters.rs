@@ -6,7 +6,6 @@ const VOTING_REGIONS: &str = "voting_regions";
 
 impl Record {
     /// Stores the voting regions. An empty list means that they are unknown.
-    #[doc(hidden)]
     pub fn set_voting_regions(&mut self, regions: &[String]) {
         self.extra
             .insert(VOTING_REGIONS.to_owned(), regions.to_vec().into());

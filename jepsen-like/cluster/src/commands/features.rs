@@ -86,7 +86,6 @@ pub struct TransactionsArgs {
 }
 
 /// Options of `bad-day`.
-#[doc(hidden)]
 #[derive(Args, Debug)]
 pub struct BadDayArgs {
     /// Run only these cases: a condition such as node-down, or a pair such as region-cut+lost-disk@2, where @2 is the second region.
@@ -122,7 +121,6 @@ pub struct BadDayArgs {
 }
 
 /// Options of `recovery`.
-#[doc(hidden)]
 #[derive(Args, Debug)]
 pub struct RecoveryArgs {
     /// Run only these paths (default: all).
@@ -146,7 +144,6 @@ pub struct RecoveryArgs {
 }
 
 /// Options of `memory`.
-#[doc(hidden)]
 #[derive(Args, Debug)]
 pub struct MemoryArgs {
     /// Test only the calls whose names start with these prefixes, such as grpc:Kv.Put, http:kv/ or dynamodb (default: all).
@@ -167,7 +164,6 @@ pub struct MemoryArgs {
 }
 
 /// Options of `endurance`.
-#[doc(hidden)]
 #[derive(Args, Debug)]
 pub struct EnduranceArgs {
     /// Duration of the load, such as 90s, 45m or 2h; a run of less than 30m reports its figures, but does not pass.
@@ -305,7 +301,6 @@ pub fn indexes(args: FeaturesArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`features`].
-#[doc(hidden)]
 pub fn dynamodb(args: FeaturesArgs) -> anyhow::Result<bool> {
     execute(args, "jepsen-dynamodb", crate::features::dynamodb::run)
 }
@@ -314,7 +309,6 @@ pub fn dynamodb(args: FeaturesArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`indexes`].
-#[doc(hidden)]
 pub fn alarms(args: FeaturesArgs) -> anyhow::Result<bool> {
     execute(args, "jepsen-alarms", crate::features::alarms::run)
 }
@@ -323,7 +317,6 @@ pub fn alarms(args: FeaturesArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`features`], and also if a cluster cannot be set up, or wrong clocks need `libfaketime` and it is not installed.
-#[doc(hidden)]
 pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
     let needs_sink = [Feature::Sink, Feature::ContinuousBackup]
         .iter()
@@ -386,7 +379,6 @@ pub fn bad_day(args: BadDayArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`features`], and also if `hansa-sink` is missing.
-#[doc(hidden)]
 pub fn recovery(args: RecoveryArgs) -> anyhow::Result<bool> {
     let beside = std::env::current_exe()?.with_file_name("hansa-sink");
     let sink = sink_program(&args.sink_bin.unwrap_or(beside))?;
@@ -409,7 +401,6 @@ pub fn recovery(args: RecoveryArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`features`].
-#[doc(hidden)]
 pub fn memory(args: MemoryArgs) -> anyhow::Result<bool> {
     let selection = crate::features::memory::Selection {
         calls: args.calls,
@@ -432,7 +423,6 @@ pub fn memory(args: MemoryArgs) -> anyhow::Result<bool> {
 ///
 /// # Errors
 /// Fails like [`features`].
-#[doc(hidden)]
 pub fn endurance(args: EnduranceArgs) -> anyhow::Result<bool> {
     let (duration, rate) = (args.duration, args.rate);
     let common = FeaturesArgs {

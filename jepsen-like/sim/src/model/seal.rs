@@ -52,7 +52,6 @@ pub struct SealReport {
     /// Schedules run.
     pub schedules: u64,
     /// How often each path was taken.
-    #[doc(hidden)]
     pub paths: BTreeMap<&'static str, u64>,
     /// A fingerprint of all traces: equal for equal arguments and code.
     pub trace_hash: u64,

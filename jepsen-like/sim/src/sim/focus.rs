@@ -68,7 +68,6 @@ pub enum Focus {
 
 /// Everything that determines a run besides its seed and its rules.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Setup {
     pub profile: Profile,
     pub sizes: Sizes,
@@ -203,7 +202,6 @@ impl Focus {
     }
 
     /// Sets up the run of a seed.
-    #[doc(hidden)]
     pub fn setup(self, seed: u64, shape: Option<Shape>) -> Setup {
         let random = &mut Random::new(seed ^ 0xf0c5);
         let profile = |shapes: &[Shape]| {

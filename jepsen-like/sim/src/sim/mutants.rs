@@ -125,7 +125,6 @@ impl Candidate {
     }
 
     /// Runs one seed with the given rules and disk behavior, in this candidate's shape and setting.
-    #[doc(hidden)]
     pub fn run_under(
         &self,
         rules: Rules,

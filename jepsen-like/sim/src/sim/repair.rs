@@ -1,7 +1,6 @@
 //! Tests repair. After convergence, a disk loses some rows and corrupts others without any log entry, and repair must
 //! restore every row. `repair/differences.rs` makes all replicas differ at once.
 
-#[doc(hidden)]
 pub mod differences;
 
 use std::collections::BTreeSet;

@@ -22,7 +22,6 @@ use hansa_jepsen_check::workload::{keyspaces, split_row};
 use super::clients::{self, REGISTERS, split_key};
 
 /// The page size for the rows of one key. It is small, so that a complete scan needs several pages.
-#[doc(hidden)]
 pub const PAGE: usize = 2;
 /// Rows in a page of a whole keyspace.
 const WHOLE_PAGE: usize = 20;

@@ -42,15 +42,6 @@ const HISTORY_FOLDERS: [&str; 2] = ["store/current/db/journal", "store/current/d
 /// The shards of the keyspace, which is Hansa's default.
 const SHARDS: u16 = 64;
 
-/// Returns whether a `hansa` binary has the `cache` setting. Earlier versions have a fixed cache.
-pub(super) fn has_cache_setting(program: &Path) -> Result<bool> {
-    let help = std::process::Command::new(program)
-        .args(["serve", "--help"])
-        .output()
-        .with_context(|| format!("cannot run {}", program.display()))?;
-    Ok(String::from_utf8_lossy(&help.stdout).contains("--cache <"))
-}
-
 /// A server and its data. The data stays across restarts, and is deleted when this is dropped.
 pub(in crate::bench) struct Server<'a> {
     pub(super) database: Database,
@@ -58,8 +49,7 @@ pub(in crate::bench) struct Server<'a> {
     program: &'a Path,
     /// The limit of Hansa's change history, or `None` for the node's default.
     history_mib: Option<u64>,
-    /// The cache size to request, or `None` if the server has no such setting.
-    cache_mib: Option<u64>,
+    cache_mib: u64,
     ports: Ports,
     processes: [Option<Process>; 2],
     peak_memory_bytes: u64,
@@ -75,13 +65,12 @@ impl<'a> Server<'a> {
         cache_mib: u64,
         parent: &Path,
     ) -> Result<Server<'a>> {
-        let has_cache = database == Database::Mongodb || has_cache_setting(program)?;
         Ok(Server {
             database,
             reads: None,
             program,
             history_mib: None,
-            cache_mib: has_cache.then_some(cache_mib),
+            cache_mib,
             ports: Ports::take(2)?,
             processes: [None, None],
             peak_memory_bytes: 0,
@@ -284,9 +273,7 @@ impl<'a> Server<'a> {
                 command.args(["--listen", &client.to_string()]);
                 command.args(["--peer-listen", &peer.to_string()]);
                 command.args(["--metrics-listen", &metrics.to_string()]);
-                if let Some(mib) = self.cache_mib {
-                    command.args(["--cache", &format!("{mib}MiB")]);
-                }
+                command.args(["--cache", &format!("{}MiB", self.cache_mib)]);
                 if let Some(mib) = self.history_mib {
                     command.args(["--history-bytes", &format!("{mib}MiB")]);
                 }
@@ -300,10 +287,8 @@ impl<'a> Server<'a> {
                 command.arg("--dbpath").arg(&data);
                 command.args(["--bind_ip", &client.ip().to_string()]);
                 command.args(["--port", &client.port().to_string()]);
-                if let Some(mib) = self.cache_mib {
-                    let gib = mib as f64 / 1024.0;
-                    command.args(["--wiredTigerCacheSizeGB", &gib.to_string()]);
-                }
+                let gib = self.cache_mib as f64 / 1024.0;
+                command.args(["--wiredTigerCacheSizeGB", &gib.to_string()]);
             }
         }
         self.processes[node] = Some(Process::start(command, &self.log(node))?);

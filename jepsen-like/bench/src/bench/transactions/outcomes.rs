@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_keep_their_released_json_fields() {
+    fn outcomes_have_flat_json_fields() {
         let first = json!({"region": "us", "commits": 3, "late_commits": 1, "unknown": 1, "failures": {"UNKNOWN_OUTCOME": 1}});
         assert_eq!(json!(regions())[0], first);
     }

@@ -19,7 +19,6 @@ const CONTENDED_US: u64 = 200_000;
 
 /// The number of requests with each combination.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Coverage {
     counts: BTreeMap<Combination, u64>,
     /// The combinations that were sent for a contended row.

@@ -21,7 +21,6 @@ impl World {
     }
 
     /// Makes clients cancel operations whatever the seed is. Cancelled writes cause most of the retries that reach a running node.
-    #[doc(hidden)]
     pub fn cancel_in_any_seed(&mut self, seed: u64) {
         self.cancellations = Some(Random::new(seed ^ 0xca9c_e11e));
     }
