@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::event::Event;
 use hansa_consistency::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
@@ -15,7 +14,7 @@ use hansa_consistency::mutants::Rules;
 use hansa_consistency::replica::{BatchSizes, Retention};
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
 
-use crate::support::cluster::{Cluster, FORMAT, topology};
+use crate::support::cluster::{Cluster, topology};
 
 const NODE: NodeId = NodeId(0);
 const REGISTERS: KeyspaceId = KeyspaceId(0);
@@ -39,11 +38,7 @@ struct Queue {
 
 impl Queue {
     fn new(rules: Rules, level: Level, order: Order) -> Queue {
-        Queue::in_format(FORMAT, rules, level, order)
-    }
-
-    fn in_format(format: u8, rules: Rules, level: Level, order: Order) -> Queue {
-        let mut cluster = Cluster::in_format(format, Retention::default(), rules, topology(3, 1));
+        let mut cluster = Cluster::keeping(Retention::default(), rules, topology(3, 1));
         let mut sizes = BatchSizes::default();
         sizes.dead_run_rows = RUN_ROWS;
         (0..3).for_each(|node| cluster.resize(NodeId(node), sizes));
@@ -284,13 +279,4 @@ fn absorbs_eventual_deletes(rules: Rules) -> bool {
 #[test]
 fn a_strong_scan_absorbs_the_eventual_deletes_that_an_eventual_scan_skips() {
     assert!(absorbs_eventual_deletes(Rules::default()));
-}
-
-#[test]
-fn a_strong_scan_reads_all_tombstones_before_stored_format_5() {
-    let mut queue = Queue::in_format(FORMAT_4, Rules::default(), Level::Strong, Order::Ascending);
-    queue.with_deleted_rows();
-    let (row, reply, scanned) = queue.head();
-    assert_eq!(row, Some(queue.row(ROWS)));
-    assert!(scanned >= ROWS && reply.receipt.wan_round_trips == 1);
 }

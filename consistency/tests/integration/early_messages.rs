@@ -6,23 +6,20 @@
 //! during the proposer's previous write, so that its next write can skip the prepare phase. A proposal *absorbs* an eventual write by
 //! merging it into the proposed value.
 //!
-//! A *format* is a version of the on-disk records and the peer protocol. Promises may be sent before their sync only from format 3 on. A
-//! *shard epoch* is the version of a shard's set of voters.
+//! A *shard epoch* is the version of a shard's set of voters.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_CONFIGURED;
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::message::Message;
 use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::Retention;
 use hansa_consistency::request::{Command, Level, Path, Request};
 use hansa_consistency::version::ShardEpoch;
 
-use crate::support::cluster::{Cluster, FORMAT, topology};
+use crate::support::cluster::Cluster;
 use crate::support::post::Pattern;
 
 const A: NodeId = NodeId(0);
@@ -33,13 +30,12 @@ fn row(key: &str) -> Row {
     Row::new(KeyspaceId(0), 1, key.as_bytes(), b"", None).unwrap()
 }
 
-fn cluster_of(format: u8, regions: u8, replicas: u16) -> Cluster {
-    cluster_with(Rules::default(), format, regions, replicas)
+fn cluster_of(regions: u8, replicas: u16) -> Cluster {
+    cluster_with(Rules::default(), regions, replicas)
 }
 
-fn cluster_with(rules: Rules, format: u8, regions: u8, replicas: u16) -> Cluster {
-    let topology = topology(regions, replicas);
-    let mut cluster = Cluster::in_format(format, Retention::default(), rules, topology);
+fn cluster_with(rules: Rules, regions: u8, replicas: u16) -> Cluster {
+    let mut cluster = Cluster::new(rules, regions, replicas);
     cluster.sends_early = true;
     wait(&mut cluster, 3000);
     cluster
@@ -98,7 +94,7 @@ fn leaves_before_sync(cluster: &mut Cluster, kind: &str, expected: usize) -> boo
 
 /// A cluster of five regions, in which node A is frozen and has a reserved ballot for the row.
 fn cluster_with_reserved_ballot(rules: Rules) -> Cluster {
-    let mut cluster = cluster_with(rules, FORMAT, 5, 1);
+    let mut cluster = cluster_with(rules, 5, 1);
     put(&mut cluster, A, "key", Level::Strong);
     wait(&mut cluster, 1000);
     freeze(&mut cluster, A);
@@ -126,22 +122,11 @@ fn proposal_precedes_earlier_acceptance(rules: Rules) -> bool {
 }
 
 fn delegation_precedes_epoch(rules: Rules) -> bool {
-    let cluster = &mut cluster_with(rules, FORMAT, 3, 1);
+    let cluster = &mut cluster_with(rules, 3, 1);
     freeze(cluster, A);
     let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
     cluster.feed(A, Event::AdoptEpoch { shard, epoch });
     leaves_before_sync(cluster, "delegate", 1)
-}
-
-fn delegation_precedes_promise_in_format_2(rules: Rules) -> bool {
-    let cluster = &mut cluster_with(rules, FORMAT_CONFIGURED, 3, 1);
-    freeze(cluster, A);
-    leaves_before_sync(cluster, "delegate", 1)
-}
-
-#[test]
-fn a_delegation_waits_for_its_promise_to_sync_in_format_2() {
-    assert!(!delegation_precedes_promise_in_format_2(Rules::default()));
 }
 
 #[test]
@@ -150,23 +135,22 @@ fn a_proposal_waits_for_an_earlier_acceptance_of_its_row_to_sync() {
 }
 
 #[test]
-fn a_delegation_does_not_wait_for_promises_to_sync_in_format_3() {
-    for (format, replicas) in [(FORMAT, 1), (FORMAT, 3), (FORMAT_CONFIGURED, 1)] {
-        let cluster = &mut cluster_of(format, 3, replicas);
+fn a_delegation_does_not_wait_for_promises_to_sync() {
+    for replicas in [1, 3] {
+        let cluster = &mut cluster_of(3, replicas);
         for node in 0..replicas {
             freeze(cluster, NodeId(node));
         }
         watch(cluster, "delegated");
         put(cluster, A, "key", Level::Strong);
         wait(cluster, 60);
-        let executed = !cluster.post.held.is_empty();
-        assert_eq!(executed, format == FORMAT, "{replicas} replicas");
+        assert!(!cluster.post.held.is_empty(), "{replicas} replicas");
     }
 }
 
 #[test]
 fn a_write_with_a_prepare_phase_waits_only_for_its_acceptances_and_its_log_entry_to_sync() {
-    let cluster = &mut cluster_of(FORMAT, 5, 1);
+    let cluster = &mut cluster_of(5, 1);
     for node in 0..5 {
         freeze(cluster, NodeId(node));
     }
@@ -201,7 +185,7 @@ fn a_proposal_waits_for_the_eventual_write_that_it_absorbs_to_sync() {
 
 #[test]
 fn a_read_waits_only_for_writes_to_its_own_row() {
-    let cluster = &mut cluster_of(FORMAT, 3, 1);
+    let cluster = &mut cluster_of(3, 1);
     put(cluster, A, "key", Level::Strong);
     wait(cluster, 1000);
     for node in [A, B, C] {
@@ -222,7 +206,7 @@ fn a_delegation_waits_for_a_new_shard_epoch_to_sync() {
 
 #[test]
 fn a_promise_still_holds_after_a_crash_loses_its_unsynced_record() {
-    let cluster = &mut cluster_of(FORMAT, 3, 1);
+    let cluster = &mut cluster_of(3, 1);
     freeze(cluster, A);
     watch(cluster, "delegate");
     put(cluster, A, "key", Level::Strong);
@@ -238,7 +222,7 @@ fn a_promise_still_holds_after_a_crash_loses_its_unsynced_record() {
 
 #[test]
 fn a_restarted_acceptor_does_not_cause_a_reserved_ballot_to_be_rejected() {
-    let cluster = &mut cluster_of(FORMAT, 5, 1);
+    let cluster = &mut cluster_of(5, 1);
     put(cluster, A, "key", Level::Strong);
     wait(cluster, 1000);
     cluster.crash(NodeId(3));

@@ -69,20 +69,6 @@ fn a_history_copy_obeys_the_rate_limit_and_resumes_after_a_restart() {
 }
 
 #[test]
-fn below_format_5_a_new_replica_copies_the_history_before_it_votes() {
-    let mut play = node_with_history("format=4");
-    for command in ["move a1 a2 rate=4000", "tick 1s", "join a2", "tick 3s"] {
-        play.run(command);
-    }
-    assert_eq!(play.run("stages"), "a1=learning* a2=learning*");
-    for command in ["until a2 none", "tick 1s"] {
-        assert_eq!(play.run(command), "");
-    }
-    let page = play.run("changes a2 registers first");
-    assert_eq!(values(&page), Vec::from_iter(0..WRITES));
-}
-
-#[test]
 fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_is_copied_to_a_new_node() {
     let mut play = node_with_history("history_bytes=8000");
     for command in [

@@ -11,7 +11,7 @@ use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::session::Context;
 
-use crate::support::cluster::{Cluster, FORMAT, topology};
+use crate::support::cluster::{Cluster, topology};
 use crate::support::words;
 
 const LEVELS: [ChangeLevel; 2] = [ChangeLevel::Eventual, ChangeLevel::Stable];
@@ -43,7 +43,7 @@ fn rejected_levels(rules: Rules, nodes_per_region: u16, delay: Duration) -> BTre
         history: Duration::from_secs(60),
         ..Retention::default()
     };
-    let mut cluster = Cluster::unstarted(FORMAT, retention, rules, topology);
+    let mut cluster = Cluster::unstarted(retention, rules, topology);
     let (late_start, mut rejected) = (cluster.now + delay, BTreeSet::new());
     (1..3 * nodes_per_region).for_each(|it| start_and_read(&mut cluster, NodeId(it)));
     while cluster.now < late_start + Duration::from_secs(5) {

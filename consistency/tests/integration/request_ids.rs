@@ -22,6 +22,7 @@ use hansa_consistency::register::acceptor::Accepted;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::register::strong_value::Place;
 use hansa_consistency::register::{Action, Batch, Expect, Operation, StrongValue, Watermark};
+use hansa_consistency::replica::BatchSizes;
 use hansa_consistency::request::{Answer, Command, Level, Reason, Refusal, Request};
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::value::State;
@@ -201,22 +202,29 @@ fn request_ids_survive_restarts_and_the_loss_of_every_disk_in_turn() {
     }
 }
 
-/// Whether node A stores the row's accepted value as in version 2 of the stored format: with its request IDs inline, and without separate
-/// pages.
-fn is_stored_in_format_2(play: &Play) -> bool {
+/// Whether node A stores the row's accepted value with its request IDs inline, and without separate pages.
+fn is_stored_inline(play: &Play) -> bool {
     let key = layout::slot(&row(), layout::ACCEPTED);
     let record = play.cluster.machines[&A].disk.get(Family::Slot, &key);
     Accepted::from_record(&record.unwrap().unwrap()).is_ok() && slots(play, A).len() == 2
 }
 
+/// Stored formats 1 and 2 kept a table of any size inline.
 #[test]
-fn request_ids_are_stored_in_separate_pages_only_after_the_upgrade_to_format_3() {
-    let mut play = cluster(Rules::default(), "format=2");
+fn a_large_inline_table_of_request_ids_is_read_and_then_stored_in_pages() {
+    let mut play = cluster(Rules::default(), "");
+    let mut sizes = BatchSizes::default();
+    sizes.request_ids_per_page = DEDUP_SESSIONS_MAX;
+    for node in [A, B, C] {
+        play.cluster.resize(node, sizes);
+    }
     let first = put_all(&mut play, A, 1..21);
-    assert!(is_stored_in_format_2(&play));
-    play.run("upgrade");
+    for node in ["a", "b", "c"] {
+        restart(&mut play, node, false);
+    }
+    assert!(is_stored_inline(&play));
     put(&mut play, A, 21).unwrap();
-    assert!(!is_stored_in_format_2(&play));
+    assert!(!is_stored_inline(&play));
     restart(&mut play, "a", false);
     assert_eq!(put_all(&mut play, A, 1..21), first);
 }

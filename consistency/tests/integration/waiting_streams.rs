@@ -10,7 +10,7 @@ use hansa_consistency::replica::{Resolved, Retention};
 use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::request::{Command, Level, Request};
 
-use crate::support::cluster::{Cluster, FORMAT, topology};
+use crate::support::cluster::{Cluster, topology};
 use crate::support::words;
 
 /// The node that serves the stream.
@@ -58,7 +58,7 @@ fn without_absent_node(rules: Rules) -> Cluster {
         history: Duration::from_secs(600),
         ..Retention::default()
     };
-    let mut cluster = Cluster::unstarted(FORMAT, retention, rules, topology(3, 1));
+    let mut cluster = Cluster::unstarted(retention, rules, topology(3, 1));
     cluster.start(READER);
     cluster.start(NodeId(1));
     cluster

@@ -2,7 +2,6 @@
 
 use std::ops::Bound;
 
-use hansa_consistency::configuration::FORMAT_5;
 use hansa_consistency::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
 };
@@ -48,7 +47,6 @@ fn only_row() -> Row {
 impl Fixture {
     fn with_one_row() -> Fixture {
         let mut bench = Fixture::new(1, 1, 1);
-        bench.feed(Event::Format(FORMAT_5));
         bench.greet();
         bench.put(&only_row(), 10);
         bench

@@ -1,9 +1,8 @@
-//! Range scans: their cost in a large partition, and their forwarding during a rolling upgrade.
+//! Range scans: their cost in a large partition, and their forwarding.
 
 use std::cell::Cell;
 use std::ops::Bound;
 
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{KeyRange, Order};
 use hansa_consistency::request::{Answer, Scan};
 
@@ -142,7 +141,7 @@ fn has_forwarded(bench: &Fixture) -> bool {
 }
 
 #[test]
-fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
+fn a_descending_scan_is_forwarded_if_the_node_lacks_its_shard_or_the_writes_of_its_session() {
     let mut bench = Fixture::new(3, 1, 64);
     bench.greet();
     let find = |is_held: bool| {
@@ -153,23 +152,19 @@ fn a_descending_scan_is_forwarded_only_when_every_node_reads_format_3() {
     let (local, foreign) = (descending(&find(true)), descending(&find(false)));
 
     let id = bench.ask(local.clone(), Level::Eventual, Context::new(), 0);
-    assert!(bench.replies[&id].is_ok());
-    let id = bench.ask(foreign.clone(), Level::Eventual, Context::new(), 0);
-    assert_eq!(
-        bench.replies[&id].clone().unwrap_err().reason,
-        Reason::NotHere
-    );
-    // The session has seen writes that this node lacks. The read keeps waiting here, because a descending scan cannot be forwarded until
-    // every node reads stored format 3.
-    let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
-    let id = bench.ask(local, Level::Session, seen, 0);
-    bench.wait(1000);
-    assert!(!bench.replies.contains_key(&id) && !has_forwarded(&bench));
-
-    bench.feed(Event::Format(FORMAT_3));
-    bench.greet();
+    assert!(bench.replies[&id].is_ok() && !has_forwarded(&bench));
     bench.ask(foreign, Level::Eventual, Context::new(), 0);
     assert!(has_forwarded(&bench));
+
+    // The session has seen writes that this node lacks.
+    let seen = Context::of(RegionId(1), Hlc::from_ms(bench.now.wall_ms));
+    bench.sent.clear();
+    bench.ask(local, Level::Session, seen, 0);
+    bench.wait(1000);
+    let mut sent = bench.sent.iter();
+    assert!(sent.any(
+        |(_, it)| matches!(it, Message::Forward { request, .. } if request.level == Level::Session)
+    ));
 }
 
 #[test]

@@ -5,8 +5,6 @@
 //! An *eviction* lets the cluster collect tombstones without an unreachable region. When a node learns that its region was evicted, its
 //! store is *outdated*: the node sets that store aside, and starts on an empty store. It later merges the old store's *late writes*, which
 //! the region acknowledged but other regions may lack.
-//!
-//! A *format* is a version of the on-disk records and the peer protocol.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -16,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::{Hlc, Now};
 use hansa_consistency::codec::Encode as _;
-use hansa_consistency::configuration::Configuration;
+use hansa_consistency::configuration::{Configuration, FORMAT_7};
 use hansa_consistency::effect::{Effect, Note};
 use hansa_consistency::event::Event;
 use hansa_consistency::eviction::Eviction;
@@ -143,8 +141,6 @@ pub(crate) struct Cluster {
     pub(crate) notes: BTreeMap<Note, u32>,
     /// The pairs of nodes whose connection is down, as both nodes know.
     down: BTreeSet<(NodeId, NodeId)>,
-    /// The format that all nodes can read, as reported to each node at startup.
-    format: u8,
     next_op: u64,
     pub(crate) rules: Rules,
     pub(crate) retention: Retention,
@@ -152,9 +148,6 @@ pub(crate) struct Cluster {
     /// [may leave early](hansa_consistency::message::Envelope::may_leave_early). Otherwise all of its messages wait for the sync.
     pub(crate) sends_early: bool,
 }
-
-/// The format that all nodes of a cluster read unless a script says otherwise.
-pub(crate) const FORMAT: u8 = hansa_consistency::configuration::FORMAT_6;
 
 /// The delay between a node's return to the `voting` state and the merge of the late writes from its outdated store.
 const MERGED_AFTER: Duration = Duration::from_secs(3);
@@ -217,17 +210,7 @@ impl Cluster {
 
     /// Like `new`, with this log retention and topology.
     pub(crate) fn keeping(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
-        Cluster::in_format(FORMAT, retention, rules, topology)
-    }
-
-    /// Like `keeping`, with nodes that read no format later than `format`.
-    pub(crate) fn in_format(
-        format: u8,
-        retention: Retention,
-        rules: Rules,
-        topology: Topology,
-    ) -> Cluster {
-        let mut cluster = Cluster::unstarted(format, retention, rules, topology);
+        let mut cluster = Cluster::unstarted(retention, rules, topology);
         for node in Vec::from_iter(cluster.machines.keys().copied()) {
             cluster.start(node);
         }
@@ -236,13 +219,8 @@ impl Cluster {
         cluster
     }
 
-    /// Like `in_format`, but no node has started yet.
-    pub(crate) fn unstarted(
-        format: u8,
-        retention: Retention,
-        rules: Rules,
-        topology: Topology,
-    ) -> Cluster {
+    /// Like `keeping`, but no node has started yet.
+    pub(crate) fn unstarted(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
         let topology = Arc::new(topology);
         let nodes: Vec<NodeId> = topology.regions.values().flatten().copied().collect();
         Cluster {
@@ -256,7 +234,6 @@ impl Cluster {
             outcomes: BTreeMap::new(),
             notes: BTreeMap::new(),
             down: BTreeSet::new(),
-            format,
             next_op: 0,
             rules,
             retention,
@@ -328,7 +305,7 @@ impl Cluster {
         if let Some(joined) = joined {
             self.feed(node, Event::Configuration(joined));
         }
-        self.feed(node, Event::Format(self.format));
+        self.feed(node, Event::Format(FORMAT_7));
         if let Some(indexes) = self.indexes.event(node, None) {
             self.feed(node, indexes);
         }
@@ -345,25 +322,12 @@ impl Cluster {
         known.map_or(0, |it| it.version)
     }
 
-    /// The newest format that all nodes read.
-    pub(crate) fn format(&self) -> u8 {
-        self.format
-    }
-
     /// Gives a node a new machine with an empty disk, and optionally overrides its *incarnation*, the number that identifies the node as a
     /// writer until it loses data.
     pub(crate) fn add_machine(&mut self, node: NodeId, incarnation: Option<u32>) {
         let mut machine = Machine::new(node);
         machine.incarnation = incarnation.unwrap_or(machine.incarnation);
         self.machines.insert(node, machine);
-    }
-
-    /// Reports to all nodes that every node can now read the newest stored format.
-    pub(crate) fn upgrade(&mut self) {
-        self.format = FORMAT;
-        for node in self.machines.keys().copied().collect::<Vec<_>>() {
-            self.feed(node, Event::Format(FORMAT));
-        }
     }
 
     fn up_peers(&self, node: NodeId) -> Vec<NodeId> {

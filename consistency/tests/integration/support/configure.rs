@@ -33,9 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::configuration::{
-    Absences, Change, Configuration, FORMAT_CONFIGURED, Proposal,
-};
+use hansa_consistency::configuration::{Absences, Change, Configuration, Proposal};
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId};
 use hansa_consistency::topology::{Mixing, Topology};
@@ -93,12 +91,7 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
                 topology.keyspaces.truncate(count.into());
                 topology.read_only.retain(|(id, _)| id.0 < count);
             }
-            *cluster = Cluster::in_format(
-                cluster.format().max(FORMAT_CONFIGURED),
-                cluster.retention,
-                cluster.rules,
-                topology,
-            );
+            *cluster = Cluster::keeping(cluster.retention, cluster.rules, topology);
         }
         "join" => {
             let all = cluster.machines.keys().filter_map(|it| known(cluster, *it));
@@ -277,7 +270,6 @@ pub(super) fn propose(cluster: &mut Cluster, node: NodeId, change: Change) {
         change,
         deadline: cluster.now + PROPOSED_FOR,
     };
-    cluster.feed(node, Event::Format(FORMAT_CONFIGURED));
     cluster.feed(node, Event::Propose(proposal));
     cluster.run_until(cluster.now);
 }

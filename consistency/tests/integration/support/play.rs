@@ -13,7 +13,6 @@
 //! cluster deleted=1s                       the age at which tombstones are collected
 //! cluster ttl=10s                          the time to live of `counters`, `sets` and `maps`
 //! cluster history=60m history_bytes=400    the age limit and size limit of the change history
-//! cluster format=4, upgrade                limits the cluster to that stored format; switches all nodes to the newest format
 //! NODE get|delete|touch KEY                sends a request; also: put KEY VALUE, cas KEY EXPECT VALUE (`-` deletes),
 //!                                          incr KEY N, add|remove|contains KEY ELEMENT
 //!                                          KEY is KEYSPACE/PARTITION or KEYSPACE/PARTITION@SORT
@@ -39,6 +38,7 @@
 //! NODE merge                               merges the saved row; with of=NAME, as a row from the cluster of that name
 //! compare_etags NAME NAME                  prints `same` or `different`, or `empty` if the second etag is empty
 //! merge_token SESSION OTHER                merges the token of OTHER into that of SESSION
+//! widen_token SESSION                      makes the token cover all nodes of its regions, like a token from before stored format 5
 //! receipts on|off                          whether outcomes end with their receipt and latency; the default is `on`
 //! tick TIME                                advances time
 //! cut A>B, cut A-B                         silently drops messages, in one direction or both
@@ -191,10 +191,6 @@ impl Play {
         let words = Words::new(line);
         let mut shown = match words.at(0) {
             "cluster" => self.start_over(&words),
-            "upgrade" => {
-                self.cluster.upgrade();
-                Vec::new()
-            }
             "propose" | "levels" | "configurations" | "found" | "move" | "join" | "stages"
             | "absences" | "until" => super::configure::run(&mut self.cluster, self.size, &words),
             "tick" => self.tick(words::duration(words.at(1))),
@@ -265,6 +261,13 @@ impl Play {
                 session.join(&other);
                 Vec::new()
             }
+            "widen_token" => {
+                let session = self.sessions.get_mut(words.at(1)).expect("a session");
+                for (region, hlc) in Vec::from_iter(session.iter()) {
+                    session.raise(region, hlc);
+                }
+                Vec::new()
+            }
             _ => self.request(&words),
         };
         shown.extend(self.show_outcomes());
@@ -281,7 +284,6 @@ impl Play {
             "page",
             "deleted",
             "homes",
-            "format",
             "keyspaces",
             "history",
             "history_bytes",
@@ -356,12 +358,7 @@ impl Play {
                     topology.set_regional(id);
                 }
             }
-            let format = number("format").map_or(super::cluster::FORMAT, |it| it as u8);
-            self.cluster = Cluster::in_format(format, retention, self.rules, topology);
-        } else if let Some(format) = number("format") {
-            let topology = super::cluster::topology(regions, nodes);
-            let usual = Retention::default();
-            self.cluster = Cluster::in_format(format as u8, usual, self.rules, topology);
+            self.cluster = Cluster::keeping(retention, self.rules, topology);
         }
         Vec::new()
     }
@@ -490,12 +487,10 @@ impl Play {
     fn clear(&mut self, node: NodeId, words: &Words<'_>, key: &str) -> String {
         let key = words::row(key, None).expect("a key");
         let template = self.with_options(words, Command::Get(key.clone()));
-        let mut open = Open::new(words, self.cluster.now, template.level, template.deadline);
+        let open = Open::new(words, self.cluster.now, template.level, template.deadline);
         let id = self.cluster.fresh_op();
         let result = ranges::clear(&mut self.cluster, node, words, key, template);
-        if let Ok((reply, deleted)) = &result {
-            // Without strong scans, a strong clear reports a lower level.
-            open.level = reply.level;
+        if let Ok((_, deleted)) = &result {
             let details = format!(" deleted={deleted}");
             self.cluster.processes.results.insert(id, details);
         }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, Row};
 use hansa_consistency::replica::inspection;
@@ -139,8 +138,8 @@ impl Cluster {
         let (id, evaluated) = (self.fresh_op(), items.clone());
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
-        call.describe(topology, Capability::TransactionGroups.is_in(self.format()));
-        call.allows_session_reads = Capability::SessionsInOutage.is_in(self.format());
+        call.describe(topology, true);
+        call.allows_session_reads = true;
         if let Some(replica) = replica {
             call.measure_link(&replica.status(self.now_at(node)));
         }

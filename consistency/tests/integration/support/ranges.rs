@@ -18,7 +18,6 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::index::{Criteria, IndexQuery};
 use hansa_consistency::key::{Bounds, KeyRange, NodeId, Order, Row, partition_prefix};
 use hansa_consistency::request::clear::Clear;
@@ -98,9 +97,6 @@ pub(super) fn clear(
     let prefix = Bytes::copy_from_slice(partition_prefix(key.as_bytes()).expect("a key"));
     let mut clear = Clear::new(value_type, key, prefix, template)?
         .with_test_settings(limit(words), cluster.rules);
-    if cluster.format() < FORMAT_4 {
-        clear = clear.without_strong_scans();
-    }
     while let Some(listing) = clear.listing() {
         for deletion in clear.plan(&call(cluster, node, listing)?) {
             let reply = call(cluster, node, deletion.request.clone())?;
