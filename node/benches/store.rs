@@ -148,7 +148,6 @@ fn main() -> Outcome<()> {
     };
     let open = || Ok(store::open(Engine::Fjall, dir.path(), options)?);
     let store = timed("create", open)?;
-    store.write_format(hansa_node::format::CURRENT);
     timed("load and compact", || load(&*store, rows, value_bytes))?;
     drop(store);
     let written = counter("io", "write_bytes:")? - counter("io", "cancelled_write_bytes:")?;

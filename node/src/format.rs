@@ -1,16 +1,18 @@
 //! Stored formats: the version number of the on-disk records and the peer protocol.
 //!
-//! A build reads every format up to [`newest`].
-//! Nodes negotiate the format that they write ([`crate::greeting`]), so a cluster can be upgraded one node at a time
-//! and can be rolled back.
+//! A build reads the records of every format up to [`newest`], but writes only [`OLDEST`] and later formats. Nodes negotiate the format
+//! that they write (`greeting.rs`), so a cluster can be upgraded one node at a time and can be rolled back. An older store is migrated at
+//! startup (`open/migration.rs`).
 //!
-//! Format 2 adds the [configuration](crate::configuration), and replaces rosters with seals so that a log continues across restarts.
-//! `consistency/src/capability.rs` lists the changes of the later formats.
+//! [`Capability`] lists the changes since [`OLDEST`].
 
 use hansa_consistency::capability::Capability;
 
-/// The oldest format, which is the format of the first release.
-pub const FORMAT: u8 = 1;
+/// The format of the first release.
+pub const FIRST: u8 = 1;
+
+/// The oldest format that a node writes, which is the format of the previous release.
+pub const OLDEST: u8 = hansa_consistency::configuration::FORMAT_6;
 
 /// The newest format of this version of Hansa.
 pub const CURRENT: u8 = hansa_consistency::configuration::FORMAT_7;
@@ -30,11 +32,6 @@ pub fn newest() -> u8 {
     {
         CURRENT
     }
-}
-
-/// Whether a node writes this format only after the whole cluster has agreed on it.
-pub(crate) fn is_permanent(format: u32) -> bool {
-    format >= u32::from(hansa_consistency::configuration::FORMAT_3)
 }
 
 /// The error message for a request that needs a capability which the cluster does not allow yet.

@@ -165,7 +165,7 @@ async fn explained(State(service): State<Arc<Service>>, response: Response) -> R
 }
 
 /// Builds the service of the peer port. `greeting` provides this node's handshake.
-pub fn peer_routes(service: &Arc<Service>, greeting: Arc<Greeting>) -> Routes {
+pub(crate) fn peer_routes(service: &Arc<Service>, greeting: Arc<Greeting>) -> Routes {
     service.set_greeting(&greeting);
     let peer = PeerServer::new(PeerService::new(Arc::clone(service), greeting))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)

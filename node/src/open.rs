@@ -28,6 +28,7 @@
 //! DATA/site.toml              the first topology of an edge site (settings/site.rs)
 //! DATA/default-levels         the default consistency levels that operators chose (defaults.rs)
 //! DATA/earlier-defaults       the number of keyspaces that have the defaults of an earlier release (earlier_defaults.rs)
+//! DATA/migrated               shows that the store needs no migration from an old stored format (open/migration.rs)
 //! DATA/configuration          a copy of the cluster's configuration (configuration.rs)
 //! DATA/expiring               the keyspaces whose time to live cannot be removed (open/expiring.rs)
 //! DATA/access                 the access rules (access.rs)
@@ -42,6 +43,7 @@
 //! | State of the directory | Outcome |
 //! | --- | --- |
 //! | Empty | A first startup. The peers report whether the node has run before. |
+//! | A store of an old stored format | The node migrates it. |
 //! | A `renewal` file | The region was evicted. The node starts as after a loss, but keeps the state in that file. No data was lost. |
 //! | An identity without a store | Data was lost. The node takes a new incarnation and refills an empty store from its peers. It does not vote meanwhile. |
 //! | A store that lacks only the batch that was being synced, whose copy is in the sequence file | The node applies the copy, and starts normally. |
@@ -57,12 +59,14 @@
 //! loss until the node has recovered and may vote again, so a restart does not hide the loss.
 //!
 //! Read this file first, then `open/check.rs` for the records that startup verifies, `open/heal.rs` for damaged tables,
-//! `open/renewal.rs` for the restart after an eviction, and `open/key_provider.rs` for the wait for the key provider.
+//! `open/renewal.rs` for the restart after an eviction, `open/migration.rs` for old stores, and `open/key_provider.rs` for the wait
+//! for the key provider.
 
 pub(crate) mod check;
 mod expiring;
 pub(crate) mod heal;
 mod key_provider;
+pub(crate) mod migration;
 pub(crate) mod renewal;
 
 use std::fs::{self, File, TryLockError};
@@ -222,7 +226,8 @@ fn exists(path: &Path) -> Result<bool, OpenError> {
 /// cannot interrupt the engine's own recovery.
 ///
 /// # Errors
-/// See [`OpenError`]. After an error, the only changes to the directory are its mode, the new startup number and the store's crash recovery.
+/// See [`OpenError`]. After an error, the only changes to the directory are its mode, the new startup number, and the engine's recovery and
+/// migration of its files.
 pub fn open(plan: Plan<'_>, stop: &AtomicBool) -> Result<Node, OpenError> {
     open_with(plan, None, Verification::Full, &Healing::Never, stop)
 }
@@ -347,7 +352,11 @@ fn as_found(
     }
     let mut aside = None;
     let renewal = match found {
-        Ok(found) => return tend_keys(plan, keys, found.is_verified).map(|()| found),
+        Ok(found) => {
+            tend_keys(plan, keys, found.is_verified)?;
+            migration::finish(plan.dir, &*found.store)?;
+            return Ok(found);
+        }
         Err(StoreProblem::Refused(error)) => return Err(error),
         Err(StoreProblem::Damaged(what)) if !plan.rebuild => {
             let dir = plan.dir.to_owned();
@@ -703,6 +712,7 @@ fn new_store(
     Intent::remove(plan.dir)?;
     let aside = aside.or_else(|| renewal.map(|it| it.aside(plan)));
     put_aside(plan, &place_aside(plan, identity, aside)?)?;
+    migration::mark_migrated(plan.dir)?;
     let sequence = SequenceFile::create(&plan.sequence_path(), 0)?;
     if let Some(keys) = keys {
         keys.complete(false)?;

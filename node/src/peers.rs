@@ -17,19 +17,20 @@
 //! 4. `peers/inbound.rs`: the receiving end of a link.
 //! 5. `peers/packed_rows.rs`: the form in which pages of rows are sent.
 //! 6. `peers/trips.rs`: periodic reports of round-trip times.
+//! 7. `peers/migration.rs`: the check for peers of an old stored format.
 
 pub(crate) mod inbound;
 mod link;
+pub(crate) mod migration;
 mod outbox;
 mod packed_rows;
 mod request_ids;
 mod trips;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Stage;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::{DetachedRequestIds, Envelope};
@@ -58,31 +59,23 @@ use crate::wire::{Packable, encode_envelope};
 const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
 
 /// The outboxes of all peers, into which the driver sends its messages.
-pub struct Outboxes {
+pub(crate) struct Outboxes {
     me: NodeId,
     boxes: watch::Sender<BTreeMap<NodeId, Arc<Outbox>>>,
     metrics: Arc<Metrics>,
     oversized: Oversized,
     border: Derived<Border>,
-    /// The handshake state, which tracks the newest format version that all nodes can read. It is set when the links start.
-    greeting: OnceLock<Arc<Greeting>>,
 }
 
 impl Outboxes {
     /// Creates a closed outbox for each node of the topology except `me`.
-    pub fn new(names: &Names, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
-        Outboxes::live(&LiveNames::new(Arc::new(names.clone())), me, metrics)
-    }
-
-    /// Like [`Outboxes::new`], but enforces the residency rules of the current topology.
-    pub(crate) fn live(names: &LiveNames, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
+    pub(crate) fn new(names: &LiveNames, me: NodeId, metrics: Arc<Metrics>) -> Arc<Outboxes> {
         let outboxes = Outboxes {
             border: Border::live(names, me, Arc::clone(&metrics)),
             me,
             boxes: watch::Sender::default(),
             metrics,
             oversized: Oversized::default(),
-            greeting: OnceLock::new(),
         };
         outboxes.update_peers(&names.get());
         Arc::new(outboxes)
@@ -154,19 +147,13 @@ impl PeerSender for Outboxes {
                 crossing.sent_bytes.inc_by(bytes as u64);
             }
         };
-        let allows = |capability| self.greeting.get().is_some_and(|it| it.allows(capability));
-        if allows(Capability::PackedMessages)
-            && let Some(message) = Packable::of(&envelope)
-        {
+        if let Some(message) = Packable::of(&envelope) {
             return match outbox.push_packed(&message) {
                 Some(bytes) => count_crossings(bytes),
                 None => dropped(message.entry_bytes()),
             };
         }
-        let ids = match allows(Capability::PagedRequestIds) {
-            true => DetachedRequestIds::detach(&mut envelope.message),
-            false => None,
-        };
+        let ids = DetachedRequestIds::detach(&mut envelope.message);
         let frame = PeerFrame {
             body: Some(peer_frame::Body::Envelope(encode_envelope(envelope))),
         };
@@ -206,20 +193,19 @@ pub(crate) struct Dialler {
     pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) driver: DriverHandle,
     pub(crate) greeting: Arc<Greeting>,
-    pub(crate) names: LiveNames,
-    pub(crate) service: Option<Arc<Service>>,
+    pub(crate) service: Arc<Service>,
 }
 
 impl Dialler {
     /// Dials every peer on `runtime`, and tells the driver when a link comes up or breaks.
     pub(crate) fn start(self, runtime: &Handle) -> Peers {
-        let _ = self.outboxes.greeting.set(Arc::clone(&self.greeting));
         let (mut links, outboxes) = (JoinSet::new(), Arc::clone(&self.outboxes));
-        if let Some(service) = &self.service {
-            let (outboxes, service) = (Arc::clone(&outboxes), Arc::clone(service));
-            links.spawn_on(trips::tell(outboxes, self.driver.clone(), service), runtime);
-        }
-        if self.service.as_ref().is_none_or(|it| it.dials_peers()) {
+        let service = Arc::clone(&self.service);
+        links.spawn_on(
+            trips::tell(Arc::clone(&outboxes), self.driver.clone(), service),
+            runtime,
+        );
+        if self.service.dials_peers() {
             links.spawn_on(self.keep(), runtime);
         }
         Peers { links, outboxes }
@@ -227,17 +213,15 @@ impl Dialler {
 
     /// Starts and stops links as nodes join and leave, until the future is dropped.
     async fn keep(self) {
-        let (mut newest, mut links) = (
-            self.names.subscribe(),
-            BTreeMap::<NodeId, JoinSet<()>>::new(),
-        );
+        let mut newest = self.service.live_names().subscribe();
+        let mut links = BTreeMap::<NodeId, JoinSet<()>>::new();
         let mut could_roll_back = false;
         loop {
             let names = Arc::clone(&newest.borrow_and_update());
             if could_roll_back && names.under_way().is_none() {
                 // A rebalancing that could be rolled back has ended, so keep the old links for `ROLLBACK_GRACE`. A rollback adds no
                 // peer, so the delay affects only removed nodes. A new rebalancing ends the delay, because it needs its links at once.
-                let mut later = self.names.subscribe();
+                let mut later = self.service.live_names().subscribe();
                 let next_move = later.wait_for(|it| it.under_way().is_some());
                 let _ = tokio::time::timeout(ROLLBACK_GRACE, next_move).await;
             }
@@ -277,8 +261,7 @@ impl Dialler {
             certs: self.certs.clone(),
             greeting: Arc::clone(&self.greeting),
             outbox,
-            names: self.names.clone(),
-            service: self.service.clone(),
+            service: Arc::clone(&self.service),
             driver: self.driver.clone(),
             metrics: Arc::clone(&self.outboxes.metrics),
         })
@@ -286,7 +269,7 @@ impl Dialler {
 }
 
 /// The running links. Dropping this value ends them immediately.
-pub struct Peers {
+pub(crate) struct Peers {
     links: JoinSet<()>,
     outboxes: Arc<Outboxes>,
 }
@@ -302,7 +285,7 @@ impl Peers {
     }
 
     /// Closes all links, and waits until they have ended.
-    pub async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         for outbox in self.outboxes.boxes.borrow().values() {
             outbox.close();
         }
@@ -323,7 +306,7 @@ mod tests {
     async fn oversized_message_is_dropped_and_counted_without_breaking_the_link() {
         let (me, peer) = (NodeId(0), NodeId(1));
         let metrics = Arc::new(Metrics::new(names(), me));
-        let outboxes = Outboxes::new(&names(), me, metrics.clone());
+        let outboxes = Outboxes::new(&LiveNames::new(names()), me, metrics.clone());
         let stream = Arc::clone(&outboxes.boxes.borrow()[&peer]).open();
         let row = Row::new(KeyspaceId(0), 64, b"k", b"", None).unwrap();
         let long = Message::Snapshot(Snapshot {

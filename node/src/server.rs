@@ -3,8 +3,9 @@
 //! Startup:
 //!
 //! 1. The listeners are bound, so that a port in use is reported before anything is changed.
-//! 2. The data directory is locked and checked ([`crate::open`]).
-//! 3. The driver, the scrub, the RPC runtime, the links to the peers and the services start, in that order.
+//! 2. If the store has an old stored format, the node checks that no peer still runs with such a format (`peers/migration.rs`).
+//! 3. The data directory is locked and checked ([`crate::open`]).
+//! 4. The driver, the scrub, the RPC runtime, the links to the peers and the services start, in that order.
 //!
 //! Shutdown answers every request that the node has received, or reports it as not applied:
 //!
@@ -66,7 +67,8 @@ use crate::defaults::{DefaultLevels, LEVELS_FILE};
 use crate::driver::{
     self, Driver, DriverHandle, DriverParts, NextStart, Observer, PeerSender, Stuck,
 };
-use crate::greeting::{Formats, Greeting};
+use crate::format::OLDEST;
+use crate::greeting::Greeting;
 use crate::http::endpoint::StartEndpoint;
 use crate::identity::Identity;
 use crate::late::LateRowMerger;
@@ -76,10 +78,11 @@ use crate::metrics::Metrics;
 use crate::open::heal::Healing;
 use crate::open::renewal::Renewal;
 use crate::open::{self, Node, OpenError, Plan};
+use crate::peers::migration::older_peers;
 use crate::peers::{Dialler, Outboxes, Peers};
 use crate::scrub::{self, Healable, ScrubParts};
 use crate::service::security::Safeguards;
-use crate::service::{self, Offer, Service};
+use crate::service::{self, Awaited, Offer, Service};
 use crate::settings::{
     HttpSettings, LiveNames, Names, Settings, SettingsError, StorageSettings, TopologySpec,
 };
@@ -93,7 +96,7 @@ use crate::traces::Traces;
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long shutdown waits for each kind of stream to end. This covers a round trip between regions. The wait takes the full time only
-/// if a client or peer hangs, or if a peer runs an older version.
+/// if a client or peer hangs.
 const CLOSE_STREAMS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The reason why a node failed to start or stopped serving.
@@ -123,6 +126,14 @@ pub enum ServeError {
     /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The store needs a migration, but these peers still run with an old stored format.
+    #[error(
+        "this version must migrate the data directory to stored format {OLDEST}, but these nodes still run with an older format: \
+         {}. The node did not start, and nothing was changed. Stop all nodes, and then start each with this version. To upgrade \
+         without downtime, return this node to its earlier version, and upgrade one release at a time (docs/operate/upgrade.md)",
+        .0.join(", ")
+    )]
+    OlderPeers(Vec<String>),
     /// A thread or a runtime could not be started, or a listener could not be used.
     #[error("{what}: {source}")]
     Start {
@@ -184,7 +195,6 @@ impl Listeners {
     ///
     /// # Errors
     /// [`ServeError::Listen`], naming the address and the setting.
-    #[doc(hidden)]
     pub fn open(settings: &Settings) -> Result<Listeners, ServeError> {
         Ok(Listeners {
             clients: bind("clients", "listen", settings.listen)?,
@@ -201,7 +211,6 @@ impl Listeners {
     ///
     /// # Errors
     /// [`ServeError::Listen`].
-    #[doc(hidden)]
     pub fn open_dynamodb(
         &mut self,
         settings: &Settings,
@@ -258,7 +267,6 @@ impl Listeners {
     ///
     /// # Errors
     /// The operating system cannot report the address.
-    #[doc(hidden)]
     pub fn dynamodb_address(&self) -> io::Result<Option<SocketAddr>> {
         let bound = self.dynamodb.as_ref();
         bound.map(|(listener, _)| listener.local_addr()).transpose()
@@ -271,7 +279,6 @@ impl Listeners {
 ///
 /// # Errors
 /// [`ServeError`] if startup fails, in which case no request was served, or if a component of the node fails later.
-#[doc(hidden)]
 pub async fn run(
     settings: Settings,
     listeners: Listeners,
@@ -279,7 +286,6 @@ pub async fn run(
 ) -> Result<(), ServeError> {
     let settings = &settings;
     settings.check()?;
-    settings.check_format_max()?;
     if let (None, Some(listen)) = (&settings.certs, settings.exposed()) {
         tracing::warn!(%listen, "TLS is off, so anyone who can reach this port can read and write all data; see `hansa \
             certs` to set up certificates");
@@ -310,6 +316,27 @@ pub async fn run(
         .await?;
     }
     Ok(())
+}
+
+/// Fails if opening the data directory may migrate it while a peer still runs with an old stored format.
+async fn check_migration(
+    settings: &Settings,
+    names: &Names,
+    me: NodeId,
+    certs: Option<&Arc<Certs>>,
+) -> Result<(), ServeError> {
+    let (dir, provider) = (settings.data_dir.clone(), settings.keys.clone());
+    let may_be_due = move || open::migration::may_be_due(&dir, provider.as_ref());
+    if matches!(tokio::task::spawn_blocking(may_be_due).await, Ok(false)) {
+        return Ok(());
+    }
+    tracing::info!(
+        "the store may need a migration; checking that no peer runs with an old stored format"
+    );
+    match older_peers(settings, names, me, certs.map(Arc::as_ref)).await {
+        older if older.is_empty() => Ok(()),
+        older => Err(ServeError::OlderPeers(older.into_iter().collect())),
+    }
 }
 
 /// Why a node stops.
@@ -421,6 +448,7 @@ async fn serve_store(
     mut shutdown: impl Future<Output = ()> + Unpin,
 ) -> Result<Option<(Listeners, Healing)>, ServeError> {
     let storage = &settings.storage;
+    check_migration(settings, &names.get(), me, certs).await?;
     let Some(node) =
         inspect_disk(storage, settings, names.get(), me, healing, &mut shutdown).await?
     else {
@@ -435,7 +463,9 @@ async fn serve_store(
     let _lock = node.lock;
     let (opened, store) = (node.opened, Arc::clone(&node.store));
     let metrics = Arc::new(Metrics::live(names.clone(), me));
-    let outboxes = Outboxes::live(names, me, Arc::clone(&metrics));
+    // Read the store before the core runs, because the core of a single node stores the first configuration at once.
+    let awaited = configuration::awaited(settings, &names.get(), &*store);
+    let outboxes = Outboxes::new(names, me, Arc::clone(&metrics));
     let driver = driver::spawn(DriverParts {
         replica: node.replica,
         config: node.config,
@@ -485,7 +515,9 @@ async fn serve_store(
         opened,
         compactions,
     };
-    let mut running = served.start(listeners, &handle, outboxes, metrics).await?;
+    let mut running = served
+        .start(listeners, &handle, outboxes, metrics, awaited)
+        .await?;
     let end = running
         .end(settings, &*store, &mut maintenance, found, shutdown)
         .await;
@@ -511,8 +543,7 @@ async fn close(store: Arc<dyn Store>) {
     // use.
     if timeout(STOP_WITHIN, only_holder).await.is_err() {
         tracing::warn!(
-            "cannot close the store cleanly, because it is still in use; the next startup must use this version of Hansa or \
-            a later one, and replays the journal"
+            "cannot close the store cleanly, because it is still in use; the next startup replays the journal"
         );
     }
     let _ = tokio::task::spawn_blocking(move || drop(store)).await;
@@ -601,17 +632,24 @@ impl ServiceParts<'_> {
         handle: &DriverHandle,
         outboxes: Arc<Outboxes>,
         metrics: Arc<Metrics>,
+        awaited: Awaited,
     ) -> Result<NetworkTasks, ServeError> {
         let (names, me, opened) = (self.names.get(), self.me, self.opened);
-        let formats = Formats::new(
-            (Arc::clone(self.store), Arc::clone(&metrics)),
-            names.members().count() - usize::from(names.takes_part(me)),
+        let greeting = Greeting::new(
+            self.names.clone(),
+            me,
+            opened,
+            Arc::clone(self.store),
+            Arc::clone(&metrics),
+            handle.clone(),
             self.settings.format_max,
         );
-        let formats = formats.telling(handle.clone());
-        let greeting = Greeting::live(self.names.clone(), me, opened, formats);
         let mut rpc = Rpc::start().map_err(start_error("starting the RPC runtime"))?;
-        let service = self.service(handle, &metrics, self.traces(&rpc)?);
+        let service = self.service(handle, &metrics, self.traces(&rpc)?, awaited);
+        // A node that waits to join starts to negotiate when its wait ends.
+        if !service.is_joining() {
+            greeting.start_negotiating();
+        }
         if let Some(hub) = &self.settings.hub {
             service.become_site(hub, self.settings);
         }
@@ -635,8 +673,7 @@ impl ServiceParts<'_> {
             outboxes,
             driver: handle.clone(),
             greeting: Arc::clone(&greeting),
-            names: service.live_names().clone(),
-            service: Some(Arc::clone(&service)),
+            service: Arc::clone(&service),
         };
         let links = dialler.start(rpc.handle());
         let reporter = rpc
@@ -684,6 +721,7 @@ impl ServiceParts<'_> {
         handle: &DriverHandle,
         metrics: &Arc<Metrics>,
         traces: Traces,
+        awaited: Awaited,
     ) -> Arc<Service> {
         let kept = self.settings.data_dir.join(LEVELS_FILE);
         let defaults = DefaultLevels::open(self.names.get(), kept, || service::now(handle));
@@ -694,7 +732,6 @@ impl ServiceParts<'_> {
             keys: self.keys.cloned(),
             engine: self.settings.engine,
         };
-        let awaited = configuration::awaited(self.settings, &self.names.get(), &**self.store);
         let (names, metrics) = (self.names.clone(), Arc::clone(metrics));
         Service::guarded(
             names,

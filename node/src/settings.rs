@@ -27,12 +27,10 @@
 //! 9. `settings/http.rs`: the host names and origins that browsers may use.
 //! 10. `settings/site.rs`: the settings of an edge site, which has no topology file.
 //! 11. `settings/example.rs`: example files.
-//! 12. `settings/format_max.rs`: the stored format that a topology file needs.
 
 mod example;
 mod fields;
 mod filter;
-mod format_max;
 mod history;
 mod http;
 pub(crate) mod lines;
@@ -194,14 +192,10 @@ impl FromStr for FormatMax {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<FormatMax, Self::Err> {
-        let format = match text {
+        Ok(FormatMax(match text {
             "newest" => None,
             _ => Some(text.parse().map_err(|_| "not a format number")?),
-        };
-        match format {
-            Some(0) => Err("format 0 does not exist"),
-            format => Ok(FormatMax(format)),
-        }
+        }))
     }
 }
 

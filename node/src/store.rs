@@ -66,7 +66,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{Order, ShardId};
+use hansa_consistency::layout;
 use hansa_consistency::port::{Family, ScanRange, Write};
 
 pub use self::error::StoreError;
@@ -187,13 +189,11 @@ pub trait Store: View + 'static {
 
     /// Returns a *frozen view*: the families `Data` and `Slot` of some shards, at one moment during the call. Unlike a snapshot, it may be
     /// held for a long time. Reading any other record from it is a bug. May wait for a flush, so do not call it on the commit thread.
-    #[doc(hidden)]
     fn freeze(&self, _shards: &RangeInclusive<ShardId>) -> Result<Box<dyn View>, StoreError> {
         self.snapshot()
     }
 
     /// Like [`View::scan_each_ordered`]. The engine may use the range's limit on records to size its reads, but `visit` ends the scan.
-    #[doc(hidden)]
     fn scan_page(&self, range: &ScanRange, visit: &mut VisitEach<'_>) -> Result<(), StoreError> {
         let (from, to) = (&range.from[..], range.to.as_deref());
         self.scan_each_ordered(range.family, from, to, range.order, visit)
@@ -209,57 +209,48 @@ pub trait Store: View + 'static {
 
     /// Like [`Store::apply`], but the batch may use half of the reserve of disk space. The caller must keep the store from growing
     /// while there is a [`Store::shortage`].
-    #[doc(hidden)]
     fn apply_in_reserve(&self, batch: &[Write]) -> Result<(), StoreError> {
         self.apply(batch)
     }
 
     /// A copy of the batch that was applied last, for [`Store::redo`]. It is encrypted like the store. Returns `None` if the copy would
-    /// exceed `bytes_max`, if the batch is already synced, if an earlier batch is neither synced nor copied, or if the engine or the stored
-    /// format does not support copies.
-    #[doc(hidden)]
+    /// exceed `bytes_max`, if the batch is already synced, if an earlier batch is neither synced nor copied, or if the engine does not
+    /// support copies.
     fn redo_record(&self, _bytes_max: usize) -> Option<Bytes> {
         None
     }
 
-    /// Whether to apply and sync further batches while a sync is running: the engine and the stored format support it, and syncs are slow.
-    #[doc(hidden)]
+    /// Whether to apply and sync further batches while a sync is running: the engine supports it, and syncs are slow.
     fn should_overlap_syncs(&self) -> bool {
         false
     }
 
     /// Applies a [`Store::redo_record`] if the store ends exactly before that batch, and returns whether it did. The caller must sync.
-    #[doc(hidden)]
     fn redo(&self, _record: &[u8]) -> Result<bool, StoreError> {
         Ok(false)
     }
 
     /// The free disk space and the space that [`Store::apply`] must leave, in bytes, if the last check found too little. Otherwise `None`.
     /// Does not block.
-    #[doc(hidden)]
     fn shortage(&self) -> Option<(u64, u64)> {
         None
     }
 
     /// An estimate of the bytes in the engine's files that were replaced, deleted or passed to `Store::forget` since the store was opened,
     /// as of the last [`Store::housekeep`].
-    #[doc(hidden)]
     fn garbage_bytes(&self) -> u64 {
         0
     }
 
     /// [`Stats::poisoned`], without the cost of the other statistics.
-    #[doc(hidden)]
     fn is_poisoned(&self) -> bool {
         self.stats().poisoned
     }
 
     /// Ends long compactions with an error, so that their callers release the store. No batch may follow.
-    #[doc(hidden)]
     fn begin_close(&self) {}
 
     /// Whether a read or a compaction has failed since the last call in a way that indicates a damaged file.
-    #[doc(hidden)]
     fn take_suspicion(&self) -> bool {
         false
     }
@@ -272,7 +263,7 @@ pub trait Store: View + 'static {
     fn forget(&self, family: Family, from: Bytes, to: Bytes);
 
     /// Sets the format version in which new records are written. It must be a version that this build can read ([`crate::format`]). The
-    /// default is the oldest format. Existing records do not change.
+    /// default is [`OLDEST`](crate::format::OLDEST). Existing records do not change.
     fn write_format(&self, format: u8);
 
     /// Checks that the disk has space for a batch of `bytes` in addition to the reserve. Writes nothing.
@@ -282,7 +273,6 @@ pub trait Store: View + 'static {
     fn room_for(&self, bytes: u64) -> Result<(), StoreError>;
 
     /// Like [`Store::room_for`], for a batch of [`Store::apply_in_reserve`].
-    #[doc(hidden)]
     fn room_in_reserve(&self, bytes: u64) -> Result<(), StoreError> {
         self.room_for(bytes)
     }
@@ -352,6 +342,12 @@ pub trait Store: View + 'static {
 
     /// The store's current resource usage.
     fn stats(&self) -> Stats;
+}
+
+/// The stored format on which the cluster has agreed, as the core has recorded it in the store. It is 0 if there is no valid record.
+pub(crate) fn agreed_format(store: &dyn Store) -> Result<u64, StoreError> {
+    let record = store.get(Family::Meta, layout::FORMAT)?;
+    Ok(record.map_or(0, |it| u64::from_record(&it).unwrap_or(0)))
 }
 
 /// The part of the reserve that not even [`Store::apply_in_reserve`] uses, so that the engine can still flush.

@@ -11,7 +11,7 @@ pub(crate) fn text() -> &'static str {
             "{} (commit {}, reads stored formats {} to {newest}, writes format {newest})",
             env!("CARGO_PKG_VERSION"),
             env!("BUILD_COMMIT"),
-            format::FORMAT,
+            format::FIRST,
             newest = format::newest(),
         )
     });

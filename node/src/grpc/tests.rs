@@ -55,7 +55,7 @@ use super::*;
 use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
 use crate::driver::{Driver, DriverParts, PeerSender, spawn};
-use crate::greeting::{Formats, Greeting};
+use crate::greeting::Greeting;
 use crate::metrics::Metrics;
 use crate::open::{Plan, open};
 use crate::service::now;
@@ -129,8 +129,8 @@ async fn listen() -> (SocketAddr, TcpListenerStream) {
 
 fn greeting(names: &Names, node: &str, region: &str) -> v1::PeerHello {
     v1::PeerHello {
-        format_version: 1,
-        newest_format: 1,
+        format_version: crate::format::OLDEST.into(),
+        newest_format: crate::format::OLDEST.into(),
         cluster_id: names.cluster_id().to_owned(),
         topology_epoch: names.epoch(),
         topology_digest: names.digest().to_be_bytes().to_vec().into(),
@@ -177,15 +177,12 @@ async fn run_with_store(
     let opened = open(plan, &AtomicBool::new(false)).unwrap();
     let store = wrap(opened.store);
     let metrics = Arc::new(Metrics::new(Arc::clone(&names), node));
-    let kept = (Arc::clone(&store), Arc::clone(&metrics));
-    let formats = Formats::new(kept, 2, None);
-    let greeting = Greeting::new(&names, node, opened.opened, formats);
     let mut starts = opened.opened.start;
     let driver = spawn(DriverParts {
         replica: opened.replica,
         config: opened.config,
         opened: opened.opened,
-        store,
+        store: Arc::clone(&store),
         sequence: opened.sequence,
         next_start: Box::new(move || {
             starts += 1;
@@ -196,6 +193,16 @@ async fn run_with_store(
     })
     .unwrap();
     let handle = driver.handle();
+    let live = crate::settings::LiveNames::new(Arc::clone(&names));
+    let greeting = Greeting::new(
+        live,
+        node,
+        opened.opened,
+        store,
+        Arc::clone(&metrics),
+        handle.clone(),
+        None,
+    );
     let kept = dir.path().join("default-levels");
     let defaults = DefaultLevels::open(Arc::clone(&names), kept, || now(&handle));
     let service = Service::new(

@@ -31,7 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::packed_rows::unpack_rows;
 use crate::access::{Credentials, Who, credentials_of};
 use crate::failure::{garbled_peer, refused_peer};
-use crate::format;
+use crate::format::{self, OLDEST};
 use crate::greeting::Greeting;
 use crate::limits::{HELLO_WITHIN, REFUSED_PEER_LOG_INTERVAL};
 use crate::lock::lock;
@@ -47,7 +47,7 @@ pub(super) const WAITING_HEADER: &str = "hansa-waiting";
 
 /// Why a peer's handshake was rejected. The error is reported on both nodes.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum HelloError {
+pub(super) enum HelloError {
     /// The peer uses a newer protocol.
     #[error(
         "the peer uses protocol version {theirs}, but this node supports only versions up to \
@@ -59,6 +59,19 @@ pub enum HelloError {
         /// The newest version that this build supports.
         ours: u32,
     },
+    /// The peer can write only formats that this version does not write.
+    #[error(
+        "the peer supports stored formats only up to {0}, but this version needs format {OLDEST} or newer; stop the peer, and start it \
+         with this version and without `format_max`. If other nodes also have an older format, stop all of them first \
+         (docs/operate/upgrade.md)"
+    )]
+    OlderFormat(u32),
+    /// Neither node has an agreed format that this version writes.
+    #[error(
+        "neither of the two nodes knows that the cluster writes stored format {OLDEST} or newer; they connect when one of them has \
+         learned that from another node. If the cluster writes an older format, finish its upgrade first (docs/operate/upgrade.md)"
+    )]
+    UnknownFormat,
     /// The peer belongs to another cluster.
     #[error(
         "the peer belongs to cluster `{theirs}`, but this node belongs to cluster `{ours}`; \
@@ -120,7 +133,11 @@ pub enum HelloError {
 ///
 /// # Errors
 /// [`HelloError`] if the sender is not a compatible member of this cluster.
-pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeId, HelloError> {
+pub(super) fn check_hello(
+    names: &Names,
+    me: NodeId,
+    hello: &PeerHello,
+) -> Result<NodeId, HelloError> {
     let newest = format::newest().into();
     if hello.format_version > newest || hello.format_version == 0 {
         return Err(HelloError::NewerFormat {
@@ -133,6 +150,9 @@ pub fn check_hello(names: &Names, me: NodeId, hello: &PeerHello) -> Result<NodeI
             theirs: hello.cluster_id.clone(),
             ours: names.cluster_id().to_owned(),
         });
+    }
+    if hello.newest_format < OLDEST.into() {
+        return Err(HelloError::OlderFormat(hello.newest_format));
     }
     check_topology(names, me, hello)?;
     let region = |node: NodeId| names.node_names(node).map(|node| node.region);
@@ -609,6 +629,8 @@ impl Peer for PeerService {
         if let (Ok(peer), Ok(())) = (&peer, &identity)
             && hello.configuration.is_empty()
         {
+            // Record the peer's formats before the wait can end, so that a new cluster has its format when it starts to serve.
+            self.greeting.heard(*peer, &hello);
             self.service.note_same_file(*peer, is_peer_waiting);
         }
         if let (Err(HelloError::OtherTopology { .. }), Ok(())) = (&peer, &identity) {
@@ -629,11 +651,15 @@ impl Peer for PeerService {
                 "the peer has no data and is waiting to join the cluster; `hansa status` at that peer gives the reason",
             ));
         }
-        self.refusals.accepted(peer);
-        self.service.heard().greeted(peer);
         if names.takes_part(peer) {
             self.greeting.heard(peer, &hello);
         }
+        // The peer may write an older format. It switches when it reads a handshake with an agreed format.
+        if self.greeting.agreed_format().is_none() {
+            return Err(self.refuse(&hello, &HelloError::UnknownFormat));
+        }
+        self.refusals.accepted(peer);
+        self.service.heard().greeted(peer);
         tracing::info!(
             peer = hello.node,
             start = hello.start,

@@ -8,8 +8,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::stream;
-use hansa_consistency::capability::Capability;
+use futures_util::{StreamExt as _, stream};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::RequestIdEncoder;
 use hansa_proto::v1::peer_client::PeerClient;
@@ -31,7 +30,6 @@ use crate::limits::{
 };
 use crate::metrics::{Direction, Metrics};
 use crate::service::Service;
-use crate::settings::LiveNames;
 
 /// The first pause after a link broke.
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -51,9 +49,7 @@ pub(super) struct Link {
     pub(super) certs: Option<Arc<Certs>>,
     pub(super) greeting: Arc<Greeting>,
     pub(super) outbox: Arc<Outbox>,
-    pub(super) names: LiveNames,
-    /// The node's request handlers, or `None` if the links were started without them.
-    pub(super) service: Option<Arc<Service>>,
+    pub(super) service: Arc<Service>,
     pub(super) driver: DriverHandle,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -66,7 +62,7 @@ fn causes(error: &dyn Error) -> String {
     }
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, LinkError> {
+pub(super) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(CONNECT_WITHIN)
         .tcp_nodelay(true)
@@ -167,23 +163,21 @@ impl Link {
 
     /// Lets the node's services call the peer over this link's connection, or withdraws that connection.
     fn share_channel(&self, channel: Option<Channel>) {
-        if let Some(service) = &self.service {
-            service.neighbours().set(self.peer, channel);
-        }
+        self.service.neighbours().set(self.peer, channel);
     }
 
     fn both_take_part(&self) -> bool {
-        let names = self.names.get();
+        let names = self.service.names();
         names.takes_part(self.peer) && names.takes_part(self.me)
     }
 
     fn peer_name(&self) -> String {
-        self.names.get().node_name(self.peer).to_owned()
+        self.service.names().node_name(self.peer).to_owned()
     }
 
     /// The peer's address in the cluster's configuration. Returns `None` if it equals `address`, or if the `dial` setting overrides it.
     fn configured_address(&self) -> Option<String> {
-        let names = self.names.get();
+        let names = self.service.names();
         let address = &names.node_names(self.peer)?.peer_address;
         (!self.is_dialled && *address != self.address).then(|| address.clone())
     }
@@ -245,39 +239,17 @@ impl Link {
         }
     }
 
-    /// Sends only the handshake, for which a joining peer may be waiting (`service/base/join_wait.rs`). Returns why the link stays down.
-    async fn introduce(&self, channel: Channel) -> LinkError {
-        let body = Some(peer_frame::Body::Hello(self.greeting.hello()));
-        let mut client = PeerClient::new(channel);
-        let mut request = Request::new(stream::iter([PeerFrame { body }]));
-        let headers = request.metadata_mut();
-        headers.insert(WAITING_HEADER, MetadataValue::from_static("true"));
-        let call = client.link(request);
-        match tokio::time::timeout(HELLO_WITHIN, call).await {
-            Ok(Ok(_)) => LinkError::Joining,
-            Ok(Err(status)) => status.into(),
-            Err(_) => LinkError::Silent,
-        }
-    }
-
     async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, LinkError> {
-        if self.service.as_ref().is_some_and(|it| it.is_joining()) {
-            return Err(self.introduce(channel).await);
-        }
-        let number = self.outbox.open();
-        if let Some(service) = &self.service {
-            let known = peer_frame::Body::Known(service.known());
-            self.outbox.push(Parcel::of("known", known));
-        }
+        let mut client = PeerClient::new(channel.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let greet = async {
-            let mut client = PeerClient::new(channel.clone())
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(MESSAGE_BYTES_MAX);
+            self.introduce(&mut client).await?;
+            let number = self.outbox.open();
+            let known = peer_frame::Body::Known(self.service.known());
+            self.outbox.push(Parcel::of("known", known));
             let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
-            match incoming.message().await?.and_then(|frame| frame.body) {
-                Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs)?,
-                _ => return Err(LinkError::Speechless),
-            }
+            self.read_hello(&mut incoming).await?;
             self.share_channel(Some(channel));
             Ok(incoming)
         };
@@ -285,18 +257,48 @@ impl Link {
         greeted.unwrap_or(Err(LinkError::Silent))
     }
 
+    /// Sends only the handshake, if this node must not send messages yet. Fails if that is still so afterward. There are two cases:
+    ///
+    /// - The node waits to join. The peer may be waiting for this handshake too (`service/base/join_wait.rs`).
+    /// - The node does not know the cluster's stored format, which may be too old for it. The reply can name the format.
+    async fn introduce(&self, client: &mut PeerClient<Channel>) -> Result<(), LinkError> {
+        let is_joining = self.service.is_joining();
+        if !is_joining && self.greeting.agreed_format().is_some() {
+            return Ok(());
+        }
+        let body = Some(peer_frame::Body::Hello(self.greeting.hello()));
+        let mut request = Request::new(stream::iter([PeerFrame { body }]));
+        if is_joining {
+            let headers = request.metadata_mut();
+            headers.insert(WAITING_HEADER, MetadataValue::from_static("true"));
+        }
+        let mut incoming = client.link(request).await?.into_inner();
+        if is_joining {
+            return Err(LinkError::Joining);
+        }
+        self.read_hello(&mut incoming).await?;
+        match self.greeting.agreed_format() {
+            Some(_) => Ok(()),
+            None => Err(HelloError::UnknownFormat.into()),
+        }
+    }
+
+    async fn read_hello(&self, incoming: &mut Streaming<PeerFrame>) -> Result<(), LinkError> {
+        match incoming.message().await?.and_then(|frame| frame.body) {
+            Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs),
+            _ => Err(LinkError::Speechless),
+        }
+    }
+
     fn check(&self, theirs: &PeerHello) -> Result<(), LinkError> {
-        let names = self.names.get();
+        let names = self.service.names();
         let checked = check_hello(&names, self.me, theirs);
         // The peer's configuration may say that a node with this node's name has left the cluster, and that a new node has joined under
         // the same name. If this node has data, it is the node that left, so it adopts that configuration here and learns of its removal.
         // If it has no data, it is the new node, and instead restarts with that configuration (`Service::offer`).
         if checked == Err(HelloError::OtherLayout)
             && names.version() == 0
-            && !self
-                .service
-                .as_ref()
-                .is_some_and(|service| service.is_unused())
+            && !self.service.is_unused()
             && let Some(configuration) = has_left(self.me, theirs)
         {
             self.driver.configured(configuration);
@@ -320,23 +322,20 @@ impl Link {
         };
         let outbox = Arc::clone(&self.outbox);
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
-        let peers = self.names.get().members().count().saturating_sub(1);
-        let (encoder, greeting) = (RequestIdEncoder::new(peers), Arc::clone(&self.greeting));
-        let state = (Some(hello), outbox, traffic, encoder, greeting);
-        stream::unfold(state, move |state| async move {
-            let (hello, outbox, mut traffic, mut encoder, greeting) = state;
-            if let Some(hello) = hello {
-                return Some((hello, (None, outbox, traffic, encoder, greeting)));
-            }
-            let mut parcel = encode_request_ids(&mut encoder, outbox.next(number).await?);
-            if greeting.allows(Capability::PackedMessages) {
-                parcel = pack_rows(parcel);
-            }
-            traffic.count(parcel.kind, parcel.bytes);
-            for kind in parcel.further_kinds {
-                traffic.count(kind, 0);
-            }
-            Some((parcel.frame, (None, outbox, traffic, encoder, greeting)))
-        })
+        let peers = self.service.names().members().count().saturating_sub(1);
+        let state = (outbox, traffic, RequestIdEncoder::new(peers));
+        let messages = stream::unfold(
+            state,
+            move |(outbox, mut traffic, mut encoder)| async move {
+                let parcel =
+                    pack_rows(encode_request_ids(&mut encoder, outbox.next(number).await?));
+                traffic.count(parcel.kind, parcel.bytes);
+                for kind in parcel.further_kinds {
+                    traffic.count(kind, 0);
+                }
+                Some((parcel.frame, (outbox, traffic, encoder)))
+            },
+        );
+        stream::iter([hello]).chain(messages)
     }
 }

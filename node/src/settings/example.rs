@@ -85,7 +85,7 @@ history_bytes = "auto"
 
 # Newest stored format that this node may write. Set it to the current format before an upgrade to keep a
 # downgrade possible. Otherwise leave it unset.
-# format_max = 1
+# format_max = 6
 
 # Log output format: "text" or "json".
 log_format = "text"

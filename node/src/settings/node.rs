@@ -13,6 +13,7 @@ use super::{
     LogFilter, LogFormat, Names, Partial, Place, Plain, Problem, Protections, SettingsError, Span,
     StorageSettings, Switch, TopologySettings, TopologySpec, Zones, address_problem, history, site,
 };
+use crate::format::OLDEST;
 use crate::provider::Provider;
 use crate::store::Engine;
 
@@ -288,6 +289,16 @@ impl Settings {
         for (name, address) in &self.dial {
             problems.extend(address_problem(&format!("dial.{name}"), address));
         }
+        if let Some(format) = self.format_max.filter(|it| *it < OLDEST) {
+            problems.push(Problem::new(
+                "format_max",
+                format!("this version cannot write stored format {format}, only format {OLDEST} and newer"),
+                format!(
+                    "remove `format_max` while the nodes run version 0.5.0, wait until `hansa_format_written` is {OLDEST}, and then \
+                     upgrade. Or stop all nodes, remove `format_max`, and start them with this version, which migrates their data"
+                ),
+            ));
+        }
         problems.extend(self.equal_listeners(&place));
         problems.extend(self.open_port_problem());
         problems.extend(self.unencrypted_keys_problem());
@@ -483,7 +494,7 @@ pub(super) fn build(partial: &Partial, file: TopologySpec) -> Result<Settings, S
             .0,
         history_bytes: history::history_bytes(partial, engine)?,
         format_max: partial
-            .parse::<FormatMax>("format_max", "use a format number (1 or higher) or newest")?
+            .parse::<FormatMax>("format_max", "use a format number or newest")?
             .0,
         log_format: partial.parse("log_format", "use text or json")?,
         log_level: partial.parse::<LogFilter>("log_level", FILTER_ADVICE)?.0,

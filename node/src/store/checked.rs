@@ -19,7 +19,7 @@ use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
     copy, record, untouchable,
 };
-use crate::format::FORMAT;
+use crate::format::OLDEST;
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// The threshold that applies to a batch.
@@ -66,7 +66,7 @@ impl<R: RawStore> Checked<R> {
             options,
             keys,
             poison: OnceLock::new(),
-            format: AtomicU8::new(FORMAT),
+            format: AtomicU8::new(OLDEST),
             written_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
             needed_bytes: AtomicU64::new(0),
@@ -346,7 +346,6 @@ impl<R: RawStore> Store for Checked<R> {
 
     fn write_format(&self, format: u8) {
         self.format.store(format, Ordering::Relaxed);
-        self.raw.write_format(format);
     }
 
     fn room_for(&self, bytes: u64) -> Result<(), StoreError> {

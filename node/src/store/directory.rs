@@ -254,7 +254,7 @@ pub(crate) fn sync_names(dir: &Path) -> io::Result<()> {
 }
 
 /// Syncs every file and directory under `path`, because some engines do not sync the directories that they create.
-pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
+fn sync_tree(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

@@ -30,7 +30,7 @@
 //! 6. `lsm/workers.rs`, `lsm/compaction.rs`, `lsm/space.rs`, `lsm/filter.rs` and `lsm/tuning.rs`: flushes and compactions.
 //! 7. `lsm/expiry.rs`, `lsm/garbage.rs` and `lsm/reclaim.rs`: freeing and erasing segments and tables.
 //! 8. `lsm/manifest.rs`, `lsm/table.rs`, `lsm/damage.rs` and `lsm/salvage.rs`: finding, replacing and reading damaged files.
-//! 9. `lsm/migration.rs`: converting a store from and to the layout of version 0.2.0.
+//! 9. `lsm/migration.rs`: converting a store from the layout of version 0.2.0.
 
 mod batch;
 mod buffer;
@@ -61,13 +61,12 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{Order, ShardId};
 use hansa_consistency::port::{Damaged, Family, ScanRange};
 use lsm_tree::{AbstractTree as _, AnyTree, Cache, DescriptorTable, SequenceNumberCounter};
@@ -108,8 +107,6 @@ struct Db {
     keys: Option<Arc<Keyring>>,
     tuning: Tuning,
     space: Arc<Space>,
-    /// The stored format that the node writes, or 0 until the node has set it.
-    format: AtomicU8,
     /// Numbers the batches, and the versions of the trees.
     seqno: SequenceNumberCounter,
     expiry: Mutex<Expiry>,
@@ -160,14 +157,6 @@ impl Db {
         self.has_unflushed_damage.swap(false, Ordering::Relaxed) || lock(&self.journal).is_lost()
     }
 
-    /// Whether an earlier version may be the next to open the store.
-    fn may_downgrade(&self, checkpoint: &Checkpoint) -> bool {
-        match self.format.load(Ordering::Relaxed) {
-            0 => checkpoint.may_downgrade,
-            format => !Capability::JournalHistory.is_in(format),
-        }
-    }
-
     /// Runs a step whose failure leaves the files in an unknown state, and rejects all later writes if it fails.
     fn critical<T>(&self, step: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
         self.check_failure()?;
@@ -215,8 +204,6 @@ impl Db {
 pub(super) struct LsmStore {
     db: Arc<Db>,
     threads: Vec<JoinHandle<()>>,
-    /// The number of the last journal of the old layout, if opening the store has migrated it.
-    migrated_from: Option<u64>,
     /// The inode of the store's directory.
     inode: u64,
 }
@@ -229,15 +216,13 @@ impl LsmStore {
         keys: Option<&Arc<Keyring>>,
     ) -> Result<LsmStore, StoreError> {
         guarded(Engine::Fjall, || {
-            let migrated_from = migration::upgrade(path, options)?;
+            migration::upgrade(path, options)?;
             let mut store = LsmStore {
                 inode: fs::metadata(path)
                     .map_err(StoreError::io("opening the store"))?
                     .ino(),
                 db: Arc::new(Db::recover(path, options, keys)?),
                 threads: Vec::new(),
-
-                migrated_from,
             };
             store
                 .db
@@ -248,19 +233,13 @@ impl LsmStore {
         })
     }
 
-    /// Whether the node writes a format that rules out a downgrade. Earlier versions cannot follow pointers.
-    fn is_upgraded(&self) -> bool {
-        Capability::JournalHistory.is_in(self.db.format.load(Ordering::Relaxed))
-    }
-
     fn close(&mut self) -> Result<(), StoreError> {
         // The node may have moved this store away and created a new store in its place.
         let is_in_place = fs::metadata(&self.db.path).is_ok_and(|it| it.ino() == self.inode);
-        let may_downgrade = self.db.may_downgrade(&lock(&self.db.checkpoint));
         self.begin_close();
         let is_damaged = self.db.take_unflushed_damage();
         let is_long = lock(&self.db.journal).len() > REPLAY_BYTES_MAX;
-        let flushed = match is_in_place && (may_downgrade || is_long || is_damaged) {
+        let flushed = match is_in_place && (is_long || is_damaged) {
             true => self.db.flush(),
             false => self.db.sync(),
         };
@@ -273,19 +252,14 @@ impl LsmStore {
             record_failure(&self.db.path.join("../.."))
                 .map_err(StoreError::io("recording a failure of the store"))?;
         }
-        flushed?;
-        match is_in_place && may_downgrade && !lock(&self.db.checkpoint).has_pointers {
-            true => migration::downgrade(&self.db.path, self.migrated_from.unwrap_or(0)),
-            false => Ok(()),
-        }
+        flushed
     }
 }
 
 impl Drop for LsmStore {
     fn drop(&mut self) {
         if let Err(error) = guarded(Engine::Fjall, || self.close()) {
-            tracing::warn!(%error, "cannot close the store cleanly; the next startup must use this version of Hansa or a later one, \
-                and replays the journal");
+            tracing::warn!(%error, "cannot close the store cleanly; the next startup replays the journal");
         }
     }
 }
@@ -374,9 +348,7 @@ impl RawStore for LsmStore {
     fn apply(&self, batch: &RawBatch<'_>) -> Result<(), StoreError> {
         let mut journal = self.db.make_room()?;
         self.db.critical(|| {
-            let encode = |start, body: &mut Vec<u8>| {
-                Ok(batch::encode(batch, self.is_upgraded(), start, body))
-            };
+            let encode = |start, body: &mut Vec<u8>| Ok(batch::encode(batch, start, body));
             self.db.insert(journal.append(encode)?);
             Ok(())
         })
@@ -387,14 +359,11 @@ impl RawStore for LsmStore {
     }
 
     fn redo_record(&self, bytes_max: usize) -> Option<Bytes> {
-        self.is_upgraded()
-            .then(|| lock(&self.db.journal).redo_record(bytes_max))?
+        lock(&self.db.journal).redo_record(bytes_max)
     }
 
     fn should_overlap_syncs(&self) -> bool {
-        // Earlier versions read only the first copy of a chain (`store/sequence/copy.rs`).
-        Capability::OverlappedSyncs.is_in(self.db.format.load(Ordering::Relaxed))
-            && lock(&self.db.journal).is_slow()
+        lock(&self.db.journal).is_slow()
     }
 
     fn redo(&self, record: &[u8]) -> Result<bool, StoreError> {
@@ -413,10 +382,6 @@ impl RawStore for LsmStore {
 
     fn forget(&self, family: Family, from: Bytes, to: Bytes) {
         self.db.droppable.forgotten[family as usize].add(from, to);
-    }
-
-    fn write_format(&self, format: u8) {
-        self.db.format.store(format, Ordering::Relaxed);
     }
 
     fn begin_close(&self) {

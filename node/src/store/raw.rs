@@ -215,9 +215,6 @@ pub(super) trait RawStore: RawView + 'static {
     /// As [`Store::forget`](super::Store::forget); an engine may keep everything.
     fn forget(&self, _family: Family, _from: Bytes, _to: Bytes) {}
 
-    /// As [`Store::write_format`](super::Store::write_format).
-    fn write_format(&self, _format: u8) {}
-
     /// As [`Store::begin_close`](super::Store::begin_close).
     fn begin_close(&self) {}
 

@@ -20,14 +20,13 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::StoreError;
 use super::keyring::Keyring;
 use crate::cipher::{NONCE_BYTES, TAG_BYTES};
-use crate::format::{self, CURRENT, FORMAT};
+use crate::format::{self, CURRENT, FIRST};
 use crate::mutant::{DiskMutant, DiskRules};
 
 /// Bytes in front of the payload.
 const HEAD: usize = 9;
 
-/// The flag in the first byte of an encrypted record. A version of Hansa that predates encryption reports such a record as having a newer
-/// format.
+/// The flag in the first byte of an encrypted record.
 const ENCRYPTED: u8 = 0x80;
 
 /// The bytes that encryption adds to a record.
@@ -179,7 +178,7 @@ pub(super) fn unwrap(
         return Err(damaged("checksum mismatch".into()));
     }
     let format = first & !ENCRYPTED;
-    if !(FORMAT..=format::newest()).contains(&format) {
+    if !(FIRST..=format::newest()).contains(&format) {
         return Err(StoreError::NewerFormat {
             what: format!("a record in column family {}", family.name()),
             found: format.into(),
@@ -209,7 +208,7 @@ mod tests {
     fn records_round_trip() {
         for size in [0, 1, 4095, 4096, 1 << 20] {
             let payload = vec![7; size];
-            let record = wrap(None, FORMAT, Family::Data, b"k", &payload);
+            let record = wrap(None, FIRST, Family::Data, b"k", &payload);
             assert_eq!(record.len(), HEAD + size);
             assert_eq!(unwrap(None, Family::Data, b"k", record).unwrap(), payload);
         }
@@ -217,7 +216,7 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_found() {
-        let record = wrap(None, FORMAT, Family::Data, b"key", b"some payload");
+        let record = wrap(None, FIRST, Family::Data, b"key", b"some payload");
         for bit in 0..record.len() * 8 {
             let mut flipped = record.to_vec();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -229,7 +228,7 @@ mod tests {
     #[cfg(feature = "mutants")]
     #[test]
     fn injected_bug_that_ignores_the_checksum_serves_a_flipped_bit() {
-        let mut record = wrap(None, FORMAT, Family::Data, b"key", b"some payload").to_vec();
+        let mut record = wrap(None, FIRST, Family::Data, b"key", b"some payload").to_vec();
         record[HEAD] ^= 1;
         let read = || unwrap(None, Family::Data, b"key", record.clone().into());
         assert!(damaged(read()));
@@ -239,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_truncated_record_is_detected() {
-        let record = wrap(None, FORMAT, Family::Data, b"key", b"some payload");
+        let record = wrap(None, FIRST, Family::Data, b"key", b"some payload");
         for len in 0..record.len() {
             assert!(damaged(unwrap(
                 None,
@@ -252,9 +251,9 @@ mod tests {
 
     #[test]
     fn a_record_under_the_wrong_key_or_family_is_detected() {
-        let record = wrap(None, FORMAT, Family::Data, b"key", b"x");
+        let record = wrap(None, FIRST, Family::Data, b"key", b"x");
         assert!(damaged(unwrap(None, Family::Data, b"kez", record.clone())));
-        let other = wrap(None, FORMAT, Family::Slot, b"key", b"x");
+        let other = wrap(None, FIRST, Family::Slot, b"key", b"x");
         assert!(damaged(unwrap(None, Family::Data, b"key", other)));
     }
 

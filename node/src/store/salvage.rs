@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use hansa_consistency::codec::Encode as _;
+use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 
 use super::damage::LostRange;
@@ -10,6 +12,14 @@ use super::directory::db_of;
 use super::keyring::Keyring;
 use super::lsm::salvage::Records;
 use super::{StoreError, record};
+
+/// Reads [`agreed_format`](super::agreed_format) from the closed store in `dir`. Returns `None` if the record is missing or unreadable.
+pub(crate) fn peek_agreed_format(dir: &Path, keys: Option<&Keyring>) -> Option<u64> {
+    let mut records = Records::of_metadata(&db_of(dir), keys).ok()?;
+    let mut all = std::iter::from_fn(|| records.next_record().ok()?);
+    let (key, stored) = all.find(|it| it.0 == layout::FORMAT)?;
+    u64::from_record(&record::unwrap(keys, Family::Meta, &key, stored).ok()?).ok()
+}
 
 /// Reads the records of each family in the order of their keys.
 pub(crate) struct SalvageReader<'a> {

@@ -12,7 +12,7 @@ use hansa_consistency::port::Family;
 use super::directory::sync_names;
 use super::keyring::Keyring;
 use super::record;
-use crate::format::FORMAT;
+use crate::format::FIRST;
 use crate::lock::lock;
 
 /// The record key that the checksum and the encryption cover. No record of the store has it.
@@ -66,7 +66,7 @@ impl SecretFile {
 
     fn replace(&self, content: &[u8]) -> io::Result<()> {
         let keys = self.keys.as_deref();
-        let stored = record::wrap(keys, FORMAT, Family::Meta, RECORD_KEY, content);
+        let stored = record::wrap(keys, FIRST, Family::Meta, RECORD_KEY, content);
         let temporary = self.path.with_extension("creating");
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);

@@ -17,8 +17,6 @@
 //! ```text
 //! plain slot, at 0 and at 4096:  "hansaseq" | format u8 | sequence u64 LE | xxh3-64 of the 17 bytes before, LE
 //! ```
-//!
-//! Versions before 0.3.0 read only the plain slots. They miss nothing, because they cannot open a store that provides copies.
 
 mod copy;
 

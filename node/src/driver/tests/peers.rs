@@ -257,13 +257,11 @@ async fn a_flush_returns_after_a_forwarded_write_was_rejected_at_shutdown() {
 
 #[tokio::test]
 async fn a_promise_is_sent_before_its_sync_but_an_acceptance_waits_for_its_sync() {
-    use hansa_consistency::configuration::FORMAT_3;
     use hansa_consistency::message::Vote;
 
     let fixture = Fixture::with(pair(false));
     let driver = fixture.start();
     let handle = driver.handle();
-    handle.format(FORMAT_3);
     handle.link_up(PEER);
     fixture.sent.wait_for("start_ask").await;
     let answer = Message::StartAnswer {

@@ -131,8 +131,8 @@ async fn link_from_a_member_completes_the_handshake_and_delivers_messages() {
 async fn link_that_is_already_open_announces_the_switch_of_the_stored_format() {
     let node = run(TOPOLOGY_EXAMPLE).await;
     let current = u32::from(crate::format::CURRENT);
-    // A released version sends 0. A format that this build cannot read is ignored.
-    for (format_version, expected) in [(0, 1), (200, 1), (current, current)] {
+    // A format that this build cannot write is ignored.
+    for (format_version, expected) in [(1, current - 1), (200, current - 1), (current, current)] {
         let hello = greeting(&node.service.names(), "eu-central-1", "eu-central");
         let (say, mut heard) = dial(&node, Body::Hello(hello)).await.unwrap();
         heard.message().await.unwrap().unwrap();
@@ -157,7 +157,15 @@ async fn link_with_a_mismatched_handshake_is_rejected_with_the_reason() {
         hello
     };
     type Case = (fn(&mut v1::PeerHello), &'static str);
-    let cases: [Case; 6] = [
+    let cases: [Case; 8] = [
+        (
+            |hello| (hello.format_version, hello.newest_format) = (5, 5),
+            "formats only up to 5",
+        ),
+        (
+            |hello| hello.format_version = 5,
+            "neither of the two nodes knows",
+        ),
         (|hello| hello.format_version = 9, "version 9"),
         (
             |hello| hello.cluster_id = "mars".to_owned(),

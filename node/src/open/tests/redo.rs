@@ -41,7 +41,6 @@ fn copy_tree(from: &Path, to: &Path) {
 fn lose_batches<T>(fixture: &Fixture, later: impl FnOnce(&mut Node) -> T) -> T {
     let (store, image) = (fixture.path("store"), fixture.path("image"));
     let mut node = fixture.open().unwrap();
-    node.store.write_format(crate::format::CURRENT);
     node.store.sync().unwrap();
     vote(&mut node, 1);
     copy_tree(&store, &image);

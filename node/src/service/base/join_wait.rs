@@ -128,6 +128,9 @@ impl Service {
             tracing::error!(%error, "cannot remove the file `waiting` from the data directory, so this node keeps waiting to join");
             return;
         }
+        if let Some(greeting) = self.greeting() {
+            greeting.start_negotiating();
+        }
         self.join_wait.is_waiting.store(false, Ordering::Release);
         tracing::info!(
             "the cluster runs with this node's topology file, so the node stops waiting to join"

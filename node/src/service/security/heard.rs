@@ -75,7 +75,7 @@ impl Service {
             backed_up_keyspaces: backups.keys().copied().collect(),
             backup_keep_days: backups.values().copied().collect(),
             checks_values: true,
-            format_version: self.greeting().map_or(0, |it| it.written_format().into()),
+            format_version: self.greeting().map_or(0, |it| it.announced_format().into()),
         }
     }
 }

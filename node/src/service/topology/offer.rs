@@ -20,7 +20,7 @@ use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Standing;
 use hansa_proto::v1;
 
-use crate::format::is_permanent;
+use crate::format::OLDEST;
 use crate::mutant::{DiskMutant, DiskRules};
 use crate::service::Service;
 use crate::settings::{Names, Protections};
@@ -101,14 +101,14 @@ impl Service {
     /// Examines the handshake of an authenticated peer whose topology file seems to differ. If only the defaults differ, and this node is
     /// newer than the cluster, it must restart with the peer's values (`earlier_defaults.rs`).
     ///
-    /// A node has a permanent stored format only after all nodes of its topology have connected. If only the peer has one, this node has
+    /// A node has an agreed stored format only after it has been part of a cluster. If only the peer has one, this node has
     /// therefore had another store. If this node has one, it never yields, because the peer may be an empty node of an earlier version.
     pub(crate) fn offer_defaults(&self, peer: &v1::PeerHello) {
         let names = self.names();
         let (digest, changes_replicas) = (&peer.topology_digest, peer.layout != names.layout());
-        let own_format = self.greeting().map_or(0, |it| it.written_format());
-        if !is_permanent(own_format.into())
-            && (is_permanent(peer.format_version) || self.is_unused())
+        let own_format = self.greeting().and_then(|it| it.agreed_format());
+        if own_format.is_none()
+            && (peer.format_version >= OLDEST.into() || self.is_unused())
             && let Some(count) = names.described().earlier_defaults_with_digest(digest)
         {
             self.topology

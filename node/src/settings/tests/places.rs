@@ -511,11 +511,8 @@ fn an_invalid_flag_or_variable_is_named_instead_of_the_file() {
         ("log_bytes", "64", "use a size such as 512MiB"),
         ("history", "a day", "use a duration such as 24h"),
         ("log_age", "3 weeks", "use a duration such as 72h"),
-        (
-            "format_max",
-            "0",
-            "use a format number (1 or higher) or newest",
-        ),
+        ("format_max", "six", "use a format number or newest"),
+        ("format_max", "5", "wait until `hansa_format_written` is 6"),
         ("log_format", "xml", "`xml`"),
         (
             "log_level",

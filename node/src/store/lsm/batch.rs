@@ -189,12 +189,7 @@ fn find_shared(entries: &[&Write], rows: &[&Write]) -> Vec<Option<Shared>> {
 }
 
 /// Appends a batch to `out`, and returns its writes to the trees. The first appended byte will be at `start` in the journal.
-pub(super) fn encode(
-    batch: &RawBatch<'_>,
-    may_point: bool,
-    start: Pointer,
-    out: &mut Vec<u8>,
-) -> Vec<Update> {
+pub(super) fn encode(batch: &RawBatch<'_>, start: Pointer, out: &mut Vec<u8>) -> Vec<Update> {
     let shared = find_shared(batch.of(Family::Log), batch.of(Family::Data));
     let (mut updates, first) = (Vec::with_capacity(batch.len()), out.len());
     let (mut record, mut own) = (Vec::new(), Vec::new());
@@ -228,8 +223,7 @@ pub(super) fn encode(
                 put_bytes(out, &record);
                 whole
             } else {
-                let stays =
-                    may_point && family == Family::Log && record.len() >= POINTER_FROM_BYTES;
+                let stays = family == Family::Log && record.len() >= POINTER_FROM_BYTES;
                 out.push(if stays { ENTRY } else { PUT } | family as u8);
                 put_bytes(out, &key);
                 put_bytes(out, &record);

@@ -20,6 +20,9 @@ use super::{FAMILIES, broken, read_required};
 use crate::store::StoreError;
 use crate::store::directory::replace_file;
 
+/// The flag that keeps earlier releases from converting the store to the old layout, which cannot hold pointers into the journal.
+const HAS_POINTERS: u8 = 1;
+
 /// A sealed segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Sealed {
@@ -41,10 +44,6 @@ pub(super) struct Checkpoint {
     pub(super) unflushed: SegmentId,
     /// The number of batches before that segment.
     pub(super) batches: u64,
-    /// Whether a table has ever held a pointer into the journal.
-    pub(super) has_pointers: bool,
-    /// Whether the node wrote a stored format that an earlier version can read. It applies until the node sets its format again.
-    pub(super) may_downgrade: bool,
     /// For each family, the oldest manifest whose tables have everything that recovery does not replay.
     pub(super) manifests: [u64; FAMILIES],
     /// The flushed segments that hold log entries.
@@ -76,12 +75,10 @@ impl Checkpoint {
 
     fn parse(mut input: &[u8]) -> Result<Checkpoint, TryGetError> {
         let (store, number) = (input.try_get_u64_le()?, input.try_get_u32_le()?);
-        let (batches, flags) = (input.try_get_u64_le()?, input.try_get_u8()?);
+        let (batches, _flags) = (input.try_get_u64_le()?, input.try_get_u8()?);
         let mut checkpoint = Checkpoint {
             unflushed: SegmentId { store, number },
             batches,
-            has_pointers: flags & 1 != 0,
-            may_downgrade: flags & 2 != 0,
             manifests: [0; FAMILIES],
             retained: BTreeMap::new(),
         };
@@ -110,7 +107,7 @@ impl Checkpoint {
         out.put_u64_le(self.unflushed.store);
         out.put_u32_le(self.unflushed.number);
         out.put_u64_le(self.batches);
-        out.put_u8(u8::from(self.has_pointers) | u8::from(self.may_downgrade) << 1);
+        out.put_u8(HAS_POINTERS);
         self.manifests.iter().for_each(|it| out.put_u64_le(*it));
         for (number, sealed) in &self.retained {
             out.put_u32_le(*number);

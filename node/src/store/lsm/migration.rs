@@ -1,8 +1,7 @@
-//! Converts a store between the layout of versions up to 0.2.0, which is a `fjall` database, and the current layout.
+//! Converts a store from the layout of versions up to 0.2.0, which is a `fjall` database, to the current layout. Later versions also left
+//! a store in that layout while they wrote a stored format below 4.
 //!
-//! Both layouts have the same trees, so no table is rewritten. An upgrade flushes the old journals into the trees. A downgrade adds an
-//! empty old journal and `fjall`'s catalog of the trees. A node that writes an older stored format downgrades its store whenever it stops,
-//! so that an older version can take over.
+//! Both layouts have the same trees, so no table is rewritten. The conversion flushes the old journals into the trees.
 //!
 //! Replacing the `FORMAT` file is the only commit point. The files of the other layout are ignored, and deleted afterward.
 
@@ -19,20 +18,15 @@ use super::manifest::Manifest;
 use super::recovery::Trees;
 use super::{checkpoint, failure, read_required, require, segment};
 use crate::disk::DiskSpace;
-use crate::store::directory::{Layout, layout, set_layout, sync_names, sync_tree};
+use crate::store::directory::{Layout, layout, sync_names};
 use crate::store::{Options, StoreError};
 
-/// The files of the old layout, besides its journals. The tree with number 0 is the catalog.
-const OLD_FILES: [&str; 3] = ["keyspaces/0", "version", "lock"];
-
-/// The directory in which a downgrade creates those files.
-const SCRATCH: &str = "downgrade";
+/// The files of the old layout, besides its journals. The tree with number 0 is `fjall`'s catalog. An earlier release leaves the directory
+/// `downgrade` behind if it is killed while it converts a store back.
+const OLD_FILES: [&str; 4] = ["keyspaces/0", "version", "lock", "downgrade"];
 
 /// The disk space that an upgrade needs even for empty journals, in bytes.
 const FIXED_BYTES: u64 = 1 << 20;
-
-/// The size of the write buffers after a downgrade, in bytes. Version 0.2.0 replaces it with its own setting.
-const OLD_BUFFER_BYTES: u64 = 8 << 20;
 
 /// The prefix of bookkeeping records that the old layout has in stored format 4.
 const MARKERS: &[u8] = b"\xff\xff\xff\xffmarker/";
@@ -56,22 +50,20 @@ fn remove_old_files(db: &Path) -> io::Result<()> {
     let journals = segment::numbers(db)?
         .into_iter()
         .map(|it| journal::path(db, it));
-    let others = OLD_FILES.iter().chain(&[SCRATCH]).map(|it| db.join(it));
+    let others = OLD_FILES.iter().map(|it| db.join(it));
     others.chain(journals).try_for_each(|it| remove(&it))
 }
 
 fn remove_new_files(db: &Path) -> io::Result<()> {
     remove(&checkpoint::path(db))?;
-    remove(&segment::directory(db))?;
-    remove(&db.join(SCRATCH))
+    remove(&segment::directory(db))
 }
 
-/// Brings a closed database to the current layout. Returns the number of its last old journal if it had the old layout.
-pub(super) fn upgrade(db: &Path, options: Options) -> Result<Option<u64>, StoreError> {
+/// Brings a closed database to the current layout.
+pub(super) fn upgrade(db: &Path, options: Options) -> Result<(), StoreError> {
     let migrating = || StoreError::io("migrating the store");
     // After a kill, the last change of the layout may be only in the page cache.
     sync_names(&db.join("..")).map_err(migrating())?;
-    let mut last = None;
     if layout(db)? == Layout::Original {
         require(&db.join("version"))?;
         Family::ALL
@@ -84,14 +76,12 @@ pub(super) fn upgrade(db: &Path, options: Options) -> Result<Option<u64>, StoreE
         let trees = Trees::open(db, options, None)?;
         flush_journals(db, &trees, &numbers, bytes)?;
         remove_new_files(db).map_err(migrating())?;
-        trees.start_journal(db, true)?;
+        trees.start_journal(db)?;
         tracing::info!("migrated the store to the layout of this version");
-        last = numbers.last().copied();
     }
     // Delete nothing if a damaged `FORMAT` file only claims the current layout.
     require(&checkpoint::path(db))?;
-    remove_old_files(db).map_err(migrating())?;
-    Ok(last)
+    remove_old_files(db).map_err(migrating())
 }
 
 fn check_space(journal_bytes: u64, free: u64) -> io::Result<()> {
@@ -160,39 +150,6 @@ fn flush_journals(
         }
     }
     flush()
-}
-
-/// Brings a database to the old layout. All of its batches must be in tables, and no table may have a pointer into the journal.
-pub(super) fn downgrade(db: &Path, journal_number: u64) -> Result<(), StoreError> {
-    let downgrading = || StoreError::io("preparing the store for an earlier version");
-    add_old_files(db, journal_number).map_err(downgrading())?;
-    set_layout(db, Layout::Original)?;
-    remove_new_files(db).map_err(downgrading())
-}
-
-fn add_old_files(db: &Path, journal_number: u64) -> io::Result<()> {
-    let scratch = db.join(SCRATCH);
-    let empty = fjall::Database::builder(&scratch)
-        .worker_threads(1)
-        .open()
-        .map_err(io::Error::other)?;
-    for family in Family::ALL {
-        let options =
-            || fjall::KeyspaceCreateOptions::default().max_memtable_size(OLD_BUFFER_BYTES);
-        empty
-            .keyspace(family.name(), options)
-            .map_err(io::Error::other)?;
-    }
-    drop(empty);
-    sync_tree(&scratch.join(OLD_FILES[0]))?;
-    for name in OLD_FILES {
-        fs::rename(scratch.join(name), db.join(name))?;
-        File::open(db.join(name))?.sync_all()?;
-    }
-    // Without a journal, `fjall` would restart its sequence numbers, and treat new writes as older than the tables.
-    File::create(journal::path(db, journal_number))?.sync_all()?;
-    sync_names(&db.join("keyspaces"))?;
-    sync_names(db)
 }
 
 #[cfg(test)]

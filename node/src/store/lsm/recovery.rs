@@ -88,7 +88,7 @@ impl Trees {
     }
 
     /// Adds an empty journal to trees that have nothing to flush. The last step switches the store to this engine's layout.
-    pub(super) fn start_journal(self, db: &Path, may_downgrade: bool) -> Result<(), StoreError> {
+    pub(super) fn start_journal(self, db: &Path) -> Result<(), StoreError> {
         make_durable(&segment::directory(db)).map_err(StoreError::io("creating the journal"))?;
         let unflushed = SegmentId {
             store: rand::random(),
@@ -98,8 +98,6 @@ impl Trees {
         let checkpoint = Checkpoint {
             unflushed,
             batches: 0,
-            has_pointers: false,
-            may_downgrade,
             manifests: manifest_numbers(&self.all),
             retained: [].into(),
         };
@@ -114,7 +112,7 @@ pub(super) fn manifest_numbers(trees: &[AnyTree; FAMILIES]) -> [u64; FAMILIES] {
 
 /// Creates an empty database.
 pub(in crate::store) fn create(db: &Path, options: Options) -> Result<(), StoreError> {
-    Trees::open(db, options, None)?.start_journal(db, false)
+    Trees::open(db, options, None)?.start_journal(db)
 }
 
 /// The files that recovery would replay. There are none if the checkpoint is missing or damaged.
@@ -238,7 +236,6 @@ impl Db {
             keys: keys.cloned(),
             tuning: trees.tuning,
             space: trees.space,
-            format: 0.into(),
             seqno: trees.seqno,
             expiry: Mutex::default(),
             compacting: Default::default(),

@@ -75,6 +75,18 @@ impl Records {
         Ok(all)
     }
 
+    /// Opens only the family `Meta`, whose size does not depend on the number of rows.
+    pub(in crate::store) fn of_metadata(
+        db: &Path,
+        keys: Option<&Keyring>,
+    ) -> Result<Records, StoreError> {
+        let (mut found, meta) = (journal::read(db, keys)?, Family::Meta as usize);
+        let mut records = Records::of_tables(db, Family::Meta, found.manifests[meta])?;
+        let journaled = std::mem::take(&mut found.records[meta]);
+        records.add(Source::Journals(journaled.into_iter()))?;
+        Ok(records)
+    }
+
     /// Opens only the tables of a family. A manifest with a number below `manifest_min` is outdated.
     pub(super) fn of_tables(
         db: &Path,

@@ -31,7 +31,7 @@ fn open_with(dir: &Path, keys: Option<&Arc<Keyring>>) -> Result<LsmStore, StoreE
     if !db_of(dir).exists() {
         create(&db_of(dir), OPTIONS).unwrap();
     }
-    LsmStore::open(&db_of(dir), OPTIONS, keys).inspect(|it| it.write_format(CURRENT))
+    LsmStore::open(&db_of(dir), OPTIONS, keys)
 }
 
 pub(super) fn open(dir: &Path) -> LsmStore {

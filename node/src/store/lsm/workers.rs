@@ -231,7 +231,6 @@ impl Db {
             self.update_checkpoint(&[flush.id.number], |checkpoint| {
                 (checkpoint.unflushed, checkpoint.batches) = (flush.id.next(), flush.batches);
                 if flush.sealed.live_bytes > 0 {
-                    checkpoint.has_pointers = true;
                     checkpoint.retained.insert(flush.id.number, flush.sealed);
                 }
                 self.note_deletions(checkpoint);
@@ -253,7 +252,6 @@ impl Db {
         let mut next = checkpoint.clone();
         change(&mut next);
         next.manifests = manifest_numbers(&self.trees);
-        next.may_downgrade = self.may_downgrade(&next);
         self.check_failure()?;
         // If this fails, the file has either content, and the segments of both still exist.
         next.write(&self.path)?;

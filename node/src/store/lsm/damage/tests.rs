@@ -25,7 +25,6 @@ fn opened(dir: &Path) -> std::sync::Arc<dyn Store> {
 fn store() -> (TempDir, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let store = opened(dir.path());
-    store.write_format(crate::format::CURRENT);
     let write = |row| Write {
         family: Family::Data,
         key: key(row),

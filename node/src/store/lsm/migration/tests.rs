@@ -7,13 +7,11 @@ use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions};
 use tempfile::TempDir;
 
 use super::*;
-use crate::store::directory::db_of;
-use crate::store::lsm::LsmStore;
+use crate::store::directory::{db_of, set_layout};
 use crate::store::lsm::segment::SECTOR;
 use crate::store::lsm::tests::{
-    OPTIONS, commit, contents, copy, copy_missing, edit, files, noise, open, put, rejection,
+    commit, contents, copy, copy_missing, edit, files, noise, open, put, rejection,
 };
-use crate::store::raw::RawStore as _;
 use crate::store::record;
 
 /// Opens a database as version 0.1.0 does, and returns it with its family `Log`.
@@ -70,29 +68,13 @@ fn old_store() -> (TempDir, BTreeMap<Bytes, Bytes>) {
 }
 
 #[test]
-fn a_store_returns_to_the_old_layout_until_it_writes_format_4() {
+fn a_converted_store_keeps_its_records_and_its_later_writes() {
     let (dir, mut expected) = old_store();
-    // A startup that fails before the node knows the format.
-    drop(LsmStore::open(&db_of(dir.path()), OPTIONS, None).unwrap());
-    assert_eq!(contents_old(dir.path()), expected);
-    for format in [1, 3, 4] {
-        let store = open(dir.path());
-        store.write_format(format);
-        assert_eq!(contents(&store, Family::Log), expected);
-        commit(
-            &store,
-            &[put(Family::Log, "changed", noise(format.into(), 2000))],
-        );
-        expected = contents(&store, Family::Log);
-        drop(store);
-        if format < 4 {
-            assert_eq!(contents_old(dir.path()), expected);
-            let (_db, log) = open_old(dir.path());
-            insert_old(&log, "changed", b"by the old version");
-            expected.insert("changed".into(), "by the old version".into());
-        }
-    }
-    open(dir.path()).write_format(3);
+    let store = open(dir.path());
+    assert_eq!(contents(&store, Family::Log), expected);
+    commit(&store, &[put(Family::Log, "changed", noise(2, 2000))]);
+    expected.insert("changed".into(), noise(2, 2000));
+    drop(store);
     assert_eq!(layout(&db_of(dir.path())).unwrap(), Layout::Segments);
     assert_eq!(contents(&open(dir.path()), Family::Log), expected);
 }
@@ -165,12 +147,4 @@ fn an_upgrade_names_the_disk_space_that_it_lacks() {
         !error.condemns() && error.to_string().contains("needs 101 MiB"),
         "{error}"
     );
-}
-
-#[test]
-fn a_failed_startup_after_a_kill_still_allows_a_downgrade() {
-    let (dir, expected) = old_store();
-    upgrade(&db_of(dir.path()), OPTIONS).unwrap();
-    drop(LsmStore::open(&db_of(dir.path()), OPTIONS, None).unwrap());
-    assert_eq!(contents_old(dir.path()), expected);
 }

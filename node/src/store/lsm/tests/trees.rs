@@ -58,9 +58,7 @@ fn open_on_full_disk(dir: &Path) -> LsmStore {
         reserve_bytes: 1 << 60,
         ..OPTIONS
     };
-    let store = LsmStore::open(&db_of(dir), options, None).unwrap();
-    store.write_format(CURRENT);
-    store
+    LsmStore::open(&db_of(dir), options, None).unwrap()
 }
 
 /// A store whose rows are in small tables of the last level.
