@@ -15,10 +15,9 @@
 //! - `wire/envelope.rs`: the entry point for all messages of the core.
 //! - `wire/packed.rs`: the small messages of log replication, which share frames.
 //! - `wire/forward.rs`: forwarded client requests and their outcomes.
-//! - `wire/causes.rs`: the causes of errors, and the sentences by which older releases recognize them.
+//! - `wire/causes.rs`: the causes of errors.
 //! - `wire/heartbeat.rs`: heartbeats.
 //! - `wire/snapshot.rs`: shard transfers.
-//! - `wire/handover.rs`: recovery of the consensus votes that a node has lost.
 //! - `wire/changes.rs`: pages of a change stream.
 //!
 //! A conversion of a peer message must not lose any field. `wire/tests/every_field.rs` checks this.
@@ -27,7 +26,6 @@ mod causes;
 mod changes;
 mod envelope;
 mod forward;
-mod handover;
 mod heartbeat;
 mod packed;
 pub(crate) mod request_ids;

@@ -73,14 +73,11 @@ impl ServedPage {
         }
     }
 
-    /// Decodes the reply to a request whose cursor had the rebalancing stage `requested_stage`.
-    pub(crate) fn from_wire(page: v1::PeerPage, requested_stage: u64) -> Read<ServedPage> {
-        // Version 0.1.0 does not send the stage. For its pages, assume the requested stage, or no stage (0) if `again` reports that the
-        // cursor moved back.
-        let inferred_stage = if page.again { 0 } else { requested_stage };
+    /// Decodes a peer's page.
+    pub(crate) fn from_wire(page: v1::PeerPage) -> Read<ServedPage> {
         let mut times: Context = stored(&page.times, "times")?;
         if !DiskRules::of_process().broken(DiskMutant::StageDropped) {
-            times.set_stage(page.stage.unwrap_or(inferred_stage));
+            times.set_stage(page.stage());
         }
         let region = |number| small(number, "region").map(RegionId);
         let change = |it: v1::PeerChange| {
@@ -187,7 +184,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..256 {
             let sent = page(&mut random);
-            let received = ServedPage::from_wire(to_wire(sent.clone()), 9).unwrap();
+            let received = ServedPage::from_wire(to_wire(sent.clone())).unwrap();
             assert_eq!(received.page, sent);
             assert_eq!(received.waits_for, [NodeId(3)]);
         }
@@ -198,21 +195,8 @@ mod tests {
         holds_unless(DiskMutant::StageDropped, || {
             let mut sent = page(&mut StdRng::seed_from_u64(1));
             sent.cursor.times.set_stage(3);
-            let received = ServedPage::from_wire(to_wire(sent), 9).unwrap();
+            let received = ServedPage::from_wire(to_wire(sent)).unwrap();
             received.page.cursor.times.stage() == 3
         });
-    }
-
-    #[test]
-    fn a_page_without_a_rebalancing_stage_gets_the_requested_stage_unless_its_cursor_moved_back() {
-        for (again, expected) in [(false, 9), (true, 0)] {
-            let released = v1::PeerPage {
-                stage: None,
-                again,
-                ..to_wire(page(&mut StdRng::seed_from_u64(1)))
-            };
-            let received = ServedPage::from_wire(released, 9).unwrap();
-            assert_eq!(received.page.cursor.times.stage(), expected);
-        }
     }
 }

@@ -17,7 +17,6 @@ use hansa_proto::v1;
 use hansa_proto::v1::envelope::Message as Body;
 
 use super::forward::{request_from, request_to, result_from, result_to};
-use super::handover::{handover_from, handover_to, readmit_from, readmit_to};
 use super::heartbeat::{heartbeat_from, heartbeat_to};
 use super::snapshot::{snapshot_from, snapshot_to};
 use super::{WireError, detach};
@@ -200,8 +199,6 @@ fn body_to(message: Message) -> Option<Body> {
             lost,
         }),
         Message::ClockRefused { ahead_ms } => Body::ClockRefused(v1::PeerClockRefused { ahead_ms }),
-        Message::Readmit(peer_request) => Body::Readmit(readmit_to(peer_request)),
-        Message::Handover(page) => Body::Handover(handover_to(page)),
         other => return log_to(other),
     })
 }
@@ -448,8 +445,6 @@ fn body_from(body: Body) -> Read<Message> {
         Body::ClockRefused(body) => Message::ClockRefused {
             ahead_ms: body.ahead_ms,
         },
-        Body::Readmit(body) => Message::Readmit(readmit_from(body)?),
-        Body::Handover(body) => Message::Handover(handover_from(body)?),
         other => return log_from(other),
     })
 }
@@ -695,14 +690,14 @@ fn vote_from(vote: Option<v1::Vote>) -> Read<Vote> {
     })
 }
 
-pub(super) fn epoch_to(epoch: ShardEpoch) -> v1::ShardEpoch {
+fn epoch_to(epoch: ShardEpoch) -> v1::ShardEpoch {
     v1::ShardEpoch {
         n: epoch.n,
         proposer: u32::from(epoch.proposer),
     }
 }
 
-pub(super) fn epoch_from(epoch: Option<v1::ShardEpoch>) -> Read<ShardEpoch> {
+fn epoch_from(epoch: Option<v1::ShardEpoch>) -> Read<ShardEpoch> {
     let epoch = need(epoch, "epoch")?;
     Ok(ShardEpoch {
         n: epoch.n,
@@ -711,14 +706,14 @@ pub(super) fn epoch_from(epoch: Option<v1::ShardEpoch>) -> Read<ShardEpoch> {
 }
 
 /// The zero ballot is encoded as an absent field.
-pub(super) fn ballot_to(ballot: Ballot) -> Option<v1::Ballot> {
+fn ballot_to(ballot: Ballot) -> Option<v1::Ballot> {
     (ballot != Ballot::ZERO).then(|| v1::Ballot {
         n: ballot.n,
         origin: Some(origin_to(ballot.origin)),
     })
 }
 
-pub(super) fn ballot_from(ballot: Option<v1::Ballot>) -> Read<Ballot> {
+fn ballot_from(ballot: Option<v1::Ballot>) -> Read<Ballot> {
     let Some(ballot) = ballot else {
         return Ok(Ballot::ZERO);
     };
@@ -785,7 +780,7 @@ fn prefixes_from(prefixes: Vec<v1::Prefix>) -> Read<Vec<Prefix>> {
     prefixes.into_iter().map(prefix_from).collect()
 }
 
-pub(super) fn run_to(run: Run) -> v1::Run {
+fn run_to(run: Run) -> v1::Run {
     v1::Run {
         origin: Some(origin_to(run.origin)),
         first: run.first,
@@ -793,7 +788,7 @@ pub(super) fn run_to(run: Run) -> v1::Run {
     }
 }
 
-pub(super) fn run_from(run: v1::Run) -> Read<Run> {
+fn run_from(run: v1::Run) -> Read<Run> {
     Ok(Run {
         origin: origin_from(run.origin)?,
         first: run.first,

@@ -21,7 +21,7 @@ use hansa_proto::v1::forwarded_reply::Answer as WireAnswer;
 use hansa_proto::v1::forwarded_request::Command as WireCommand;
 use hansa_proto::v1::peer_forwarded::Result as WireResult;
 
-use super::causes::{cause_to, message_to, reason_from};
+use super::causes::{cause_to, reason_from};
 use super::envelope::{Read, need, node, row, small, stored};
 use super::{WireError, detach, ttl_from_ms};
 
@@ -222,7 +222,7 @@ pub(super) fn result_to(result: Result<Reply, Refusal>) -> WireResult {
             reason: refusal.reason.name().to_owned(),
             cause: Some(cause_to(refusal.reason)),
             maybe_applied: refusal.applied == Applied::Maybe,
-            message: message_to(refusal.reason, refusal.message),
+            message: refusal.message,
             etag: refusal.etag,
             context: refusal.context.to_record(),
         }),
@@ -240,10 +240,7 @@ pub(super) fn result_from(result: WireResult) -> Read<Result<Reply, Refusal>> {
             receipt: receipt_from(need(reply.receipt, "receipt")?)?,
         }),
         WireResult::Refusal(refusal) => Err(Refusal {
-            reason: need(
-                reason_from(&refusal.reason, refusal.cause, &refusal.message),
-                "reason",
-            )?,
+            reason: need(reason_from(&refusal.reason, refusal.cause), "reason")?,
             applied: match refusal.maybe_applied {
                 true => Applied::Maybe,
                 false => Applied::No,

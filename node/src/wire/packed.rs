@@ -1,4 +1,4 @@
-//! Packs the small messages of log replication into shared frames, from stored format 5 on.
+//! Packs the small messages of log replication into shared frames.
 //!
 //! Every write causes such a message to each replica. A frame for each would cost more than the write's own bytes: a protobuf message with
 //! several nested parts, a gRPC frame, and a handoff between threads at each end. The receiving core gets the same messages in the same

@@ -20,9 +20,9 @@ use hansa_consistency::message::range::{
     RangeObstacle, RangeQuery, RangeReport, RangeRequest, RowReport, RowStatus,
 };
 use hansa_consistency::message::{
-    Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Handover, HandoverRest, Heartbeat,
-    Message, Need, Place, Prefix, Readmit, Receiver, Repair, Run, SealStep, Sealing, Snapshot,
-    Statement, Transfer, Vote, Votes, secret,
+    Append, Delegate, Delegated, Echo, End, Envelope, Fetch, Heartbeat, Message, Need, Place,
+    Prefix, Receiver, Repair, Run, SealStep, Sealing, Snapshot, Statement, Transfer, Vote, Votes,
+    secret,
 };
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
@@ -337,8 +337,6 @@ fn number(message: &Message) -> usize {
         Message::Roster(_) => 25,
         Message::Relayed(_) => 26,
         Message::Snapshot(_) => 27,
-        Message::Readmit(_) => 28,
-        Message::Handover(_) => 29,
         Message::Collect(_) => 30,
         Message::Collected(..) => 31,
         Message::Repair(_) => 32,
@@ -348,12 +346,12 @@ fn number(message: &Message) -> usize {
         Message::Seal(_) => 36,
         Message::History(_) => 37,
         Message::Progress(_) => 38,
-        Message::ReadRange(_) => 39,
-        Message::RangeReport(_) => 40,
+        Message::ReadRange(_) => 28,
+        Message::RangeReport(_) => 29,
     }
 }
 
-const KINDS: usize = 41;
+const KINDS: usize = 39;
 
 /// A request for the log entries that a shard retains for change streams, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
@@ -449,20 +447,6 @@ fn log_messages() -> Vec<Message> {
         }],
         more: true,
         retired: Hlc(6),
-    };
-    let rest = HandoverRest {
-        logs: vec![prefix(0), prefix(4)],
-        tails: vec![run()],
-        safe: Hlc(97),
-        seen: 12,
-        acceptor: Some(Acceptor::default()),
-        roster: Some(Arc::new(Roster::first([NodeId(1)]))),
-        floor: Watermark {
-            ballot: ballot(5),
-            strong_version: 6,
-            issued: Hlc(7),
-        },
-        retired: Hlc(98),
     };
     vec![
         Message::Snapshot(page),

@@ -18,8 +18,8 @@ use crate::wire::{decode_envelope, encode_envelope};
 
 /// The types and variants of `hansa-consistency` that are converted to protobuf field by field. The others are sent as bytes in their
 /// on-disk encoding, which that crate tests.
-const CONVERTED: &str = "Envelope Receiver Place Heartbeat Echo Append Run Prefix Statement Snapshot End Readmit Handover \
-    HandoverRest Vote Delegate Delegated Promise Promises ReadAnswer Request RequestId Reply Refusal Receipt Scan ScannedRow \
+const CONVERTED: &str = "Envelope Receiver Place Heartbeat Echo Append Run Prefix Statement Snapshot End \
+    Vote Delegate Delegated Promise Promises ReadAnswer Request RequestId Reply Refusal Receipt Scan ScannedRow \
     Read Written Page Committed Acknowledge ExchangeRequest ExchangeReply Pull Entries Prepare Promised Accept Accepted Nack \
     StaleEpoch Combine Combined Forward Forwarded StartAnswer ClockRefused AskShare";
 

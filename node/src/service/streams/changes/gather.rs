@@ -259,7 +259,6 @@ impl Service {
         &self,
         node: NodeId,
         share: v1::PeerChangesRequest,
-        requested_stage: u64,
     ) -> Result<ServedPage, Failure> {
         if node == self.node {
             return self.read_share(share).await;
@@ -276,7 +275,7 @@ impl Service {
         let reply = reply.into_inner();
         match reply.outcome {
             Some(Outcome::Page(page)) => {
-                ServedPage::from_wire(page, requested_stage).map_err(|it| failed(&it.to_string()))
+                ServedPage::from_wire(page).map_err(|it| failed(&it.to_string()))
             }
             Some(Outcome::Refusal(error)) => Err(decode_changes_error(
                 error,
@@ -477,7 +476,6 @@ impl Gathering<'_> {
             deadline_ms: left(self.wanted.deadline).max(1),
             ..v1::RequestOptions::default()
         });
-        let requested_stage = self.service.cursor_stage(self.reply_options, &request);
         let names = self.service.names();
         let share = v1::PeerChangesRequest {
             cluster_id: names.cluster_id().to_owned(),
@@ -490,7 +488,7 @@ impl Gathering<'_> {
             log: self.wanted.is_log,
             endpoint_rows: self.wanted.filter.selects_endpoint_rows(),
         };
-        let served = self.service.fetch_share(node, share, requested_stage).await;
+        let served = self.service.fetch_share(node, share).await;
         served.map_err(|it| (Some(node), it))
     }
 }

@@ -122,19 +122,6 @@ impl Service {
         }
     }
 
-    /// Returns the rebalancing stage in a request's cursor, which is the newest stage known to any node that served the stream. Returns 0
-    /// if the request has no valid cursor.
-    pub(super) fn cursor_stage(
-        &self,
-        reply_options: &ReplyOptions,
-        request: &v1::ChangesRequest,
-    ) -> u64 {
-        match self.start(reply_options.target, request.from.as_ref()) {
-            Ok(Start::Cursor(cursor)) => cursor.times.stage(),
-            _ => 0,
-        }
-    }
-
     /// Returns a cursor with the same timestamps that starts before the first existing row.
     pub(in crate::service::streams) fn with_rows(
         &self,
