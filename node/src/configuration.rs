@@ -45,7 +45,6 @@ const FILE: &str = "configuration";
 ///
 /// # Errors
 /// [`SettingsError`] if the topology has problems or does not contain this node.
-#[doc(hidden)]
 pub fn initial_names(settings: &Settings) -> Result<Arc<Names>, SettingsError> {
     let path = settings.data_dir.join(FILE);
     match read(&path) {
@@ -148,17 +147,9 @@ pub(crate) fn awaited(settings: &Settings, names: &Names, store: &dyn Store) -> 
         let advice = "add it with `hansa topology apply`".to_owned();
         return Awaited::Configuration { advice };
     }
-    if let Some(path) = &settings.members_file {
-        let missing = Vec::from_iter(members::missing_in(path, &settings.topology));
-        if !missing.is_empty() {
-            let advice = format!(
-                "its topology file is outdated, because the cluster also has these nodes: {}. Start one of them, and let it reach this \
-                 node. To form a new cluster instead, delete {} and restart this node",
-                missing.join(", "),
-                path.display()
-            );
-            return Awaited::Configuration { advice };
-        }
+    let members_file = settings.members_file.as_ref();
+    if let Some(advice) = members_file.and_then(|it| members::obstacle(it, &settings.topology)) {
+        return Awaited::Configuration { advice };
     }
     // The store of a cluster without rows has the first configuration. Its node must not wait for all peers at each restart.
     match store.get(Family::Meta, layout::CONFIGURATION) {
