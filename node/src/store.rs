@@ -87,9 +87,6 @@ pub const KEY_BYTES_MAX: usize = 21 * 1024;
 /// The maximum size of a value, in bytes. It is sixteen times the largest user value, so that a record that holds several user values fits.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// About how many bytes go into one batch of a checkpoint.
-const CHECKPOINT_BATCH_BYTES: usize = 1 << 20;
-
 /// The description of [`Store::erase_deleted`] in error messages.
 const ERASING: &str = "erase deleted values from its files";
 
@@ -173,9 +170,6 @@ pub trait View: Send + Sync {
 }
 
 /// The store of one node. Batches are applied by one thread at a time, called the *commit thread*. Any thread may read.
-///
-/// Every engine must support [`Store::checkpoint`], and the conformance suite tests it. The node does not call it, because a backup exports
-/// rows instead of copying the store.
 pub trait Store: View + 'static {
     /// The store's engine.
     fn engine(&self) -> Engine;
@@ -284,14 +278,6 @@ pub trait Store: View + 'static {
     /// [`StoreError::Poisoned`], or an error of the engine, which poisons the store. The batches since the last successful sync may
     /// then be lost, and no later call can detect that. Reads continue.
     fn sync(&self) -> Result<(), StoreError>;
-
-    /// Copies the current store into `dir`, which must be absent or empty. The copy uses the same engine, and is durable when this
-    /// returns. Takes time and space in proportion to the data.
-    ///
-    /// # Errors
-    /// [`StoreError::Unsupported`] from the memory engine; [`StoreError::NotAStore`] if `dir` is not empty; and any error from
-    /// reading, opening or writing a store.
-    fn checkpoint(&self, dir: &Path) -> Result<(), StoreError>;
 
     /// Compacts the store, so that the space of overwritten and deleted values is freed soon. This is slow, so call it rarely and
     /// not on the commit thread. Does nothing if the engine cannot compact on request.
@@ -504,33 +490,4 @@ fn open_on_disk<R: raw::RawStore>(
         options,
         keys.cloned(),
     )))
-}
-
-/// Copies every record of `from` into `to`, one family after another, and then syncs `to`.
-fn copy(from: &dyn View, to: &dyn Store) -> Result<(), StoreError> {
-    for family in Family::ALL {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        let mut applied = Ok(());
-        from.scan(family, &[], None, &mut |key, value| {
-            bytes += key.len() + value.len();
-            batch.push(Write {
-                family,
-                key: Bytes::copy_from_slice(key),
-                value: Some(value),
-            });
-            if bytes < CHECKPOINT_BATCH_BYTES {
-                return ControlFlow::Continue(());
-            }
-            bytes = 0;
-            applied = to.apply(&std::mem::take(&mut batch));
-            match applied {
-                Ok(()) => ControlFlow::Continue(()),
-                Err(_) => ControlFlow::Break(()),
-            }
-        })?;
-        applied?;
-        to.apply(&batch)?;
-    }
-    to.sync()
 }

@@ -229,10 +229,6 @@ impl Store for TestStore {
         self.inner.sync()
     }
 
-    fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        self.inner.checkpoint(dir)
-    }
-
     fn maintain(&self) -> Result<(), StoreError> {
         self.inner.maintain()
     }

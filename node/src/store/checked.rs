@@ -4,7 +4,6 @@
 //! after a failed batch or sync. The tests are in `checked/tests.rs`.
 
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -17,7 +16,7 @@ use super::keyring::Keyring;
 use super::raw::{RawBatch, RawStore, RawView, Thresholds};
 use super::{
     Engine, KEY_BYTES_MAX, Options, Stats, Store, StoreError, VALUE_BYTES_MAX, View, VisitEach,
-    copy, record, untouchable,
+    record, untouchable,
 };
 use crate::format::OLDEST;
 use crate::mutant::{DiskMutant, DiskRules};
@@ -364,26 +363,6 @@ impl<R: RawStore> Store for Checked<R> {
         self.poison_on_failure("a sync", self.raw.sync())
     }
 
-    fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        if self.directory.is_none() {
-            return Err(StoreError::Unsupported {
-                engine: self.engine,
-                what: "write a checkpoint",
-            });
-        }
-        if holds_something(dir)? {
-            return Err(StoreError::NotAStore {
-                dir: dir.to_owned(),
-                what: "a checkpoint requires a directory that is empty or does not exist".into(),
-            });
-        }
-        let snapshot = self.snapshot()?;
-        copy(
-            &*snapshot,
-            &*super::open_with(self.engine, dir, self.options, self.keys.as_ref())?,
-        )
-    }
-
     fn maintain(&self) -> Result<(), StoreError> {
         self.refuse_if_poisoned()?;
         self.raw.maintain()
@@ -431,14 +410,6 @@ impl<R: RawStore> Store for Checked<R> {
             memory_bytes: self.raw.memory_bytes(),
             poisoned: self.poison.get().is_some(),
         }
-    }
-}
-
-fn holds_something(dir: &Path) -> Result<bool, StoreError> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(StoreError::io("reading the checkpoint directory")(error)),
     }
 }
 

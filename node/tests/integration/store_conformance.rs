@@ -68,11 +68,6 @@ macro_rules! durability {
             }
 
             #[test]
-            fn a_checkpoint_is_a_consistent_copy_of_the_store() {
-                cases::checkpoint($engine);
-            }
-
-            #[test]
             fn overwritten_values_free_their_space() {
                 cases::space_after_overwrite($engine);
             }
@@ -163,11 +158,6 @@ fn fjall_compresses_its_tables_on_a_full_disk() {
         "::fjall_compresses_its_tables_on_a_full_disk"
     );
     mounts::with_private_mounts(case, full::with_compressible_values);
-}
-
-#[test]
-fn the_memory_engine_rejects_checkpoints() {
-    cases::memory_has_no_checkpoint();
 }
 
 /// Not a test: this is the process that the crash tests start and kill. It does nothing in a normal test

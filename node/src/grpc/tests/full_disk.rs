@@ -82,10 +82,6 @@ impl Store for NearlyFull {
         self.inner.sync()
     }
 
-    fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
-        self.inner.checkpoint(dir)
-    }
-
     fn maintain(&self) -> Result<(), StoreError> {
         self.inner.maintain()
     }

@@ -412,41 +412,6 @@ pub(crate) fn reopen(engine: Engine) {
     );
 }
 
-pub(crate) fn checkpoint(engine: Engine) {
-    let dir = tempfile::tempdir().unwrap();
-    let (from, to) = (dir.path().join("from"), dir.path().join("to"));
-    let store = open(engine, &from, OPTIONS).unwrap();
-    let batch: Vec<Write> = (0..300)
-        .flat_map(|n| Family::ALL.map(|family| put(family, format!("{n}"), noise(n, 5000))))
-        .collect();
-    store.apply(&batch).unwrap();
-    store.checkpoint(&to).unwrap();
-    store.apply(&[put(Family::Data, "0", "later")]).unwrap();
-
-    let copy = open(engine, &to, OPTIONS).unwrap();
-    for family in Family::ALL {
-        let found = pairs(&*copy, family, &[], None);
-        assert_eq!(found.len(), 300);
-        for (key, value) in found {
-            let n = String::from_utf8(key).unwrap().parse().unwrap();
-            assert_eq!(value, noise(n, 5000));
-        }
-    }
-    drop(copy);
-    let refused = store.checkpoint(&to);
-    assert!(
-        matches!(refused, Err(StoreError::NotAStore { .. })),
-        "never into a directory in use"
-    );
-}
-
-pub(crate) fn memory_has_no_checkpoint() {
-    let bench = Bench::new(Engine::Memory);
-    let refused = bench.store.checkpoint("anywhere".as_ref());
-    let text = refused.unwrap_err().to_string();
-    assert_eq!(text, "storage engine memory cannot write a checkpoint");
-}
-
 /// After many overwrites, the size on disk is at most three times the live data, plus the engine's fixed
 /// files.
 pub(crate) fn space_after_overwrite(engine: Engine) {
