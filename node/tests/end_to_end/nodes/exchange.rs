@@ -120,15 +120,13 @@ async fn put_strong(client: &mut Client, request_id: Option<v1::RequestId>) -> v
     reply.await.into_inner().header.unwrap()
 }
 
-/// The bytes that a node sends for one strong put, in a cluster with this version of the on-disk format and peer protocol. A row stores the
-/// IDs of recent requests to detect retries, and earlier puts have left about 7 kB of them in this key's row.
-async fn bytes_of_a_strong_put(format: u8) -> u64 {
+/// A row stores the IDs of recent requests to detect retries. Earlier puts leave about 7 kB of them in this test's row.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_strong_put_sends_only_the_changed_request_ids_of_its_row() {
     let mut cluster = Cluster::start_with(2, Engine::Memory, |settings| {
         settings[0].metrics_listen = Some("127.0.0.1:0".parse().unwrap());
-        settings[1].format_max = Some(format);
     });
     let mut client = cluster.client(0).await;
-    // Both nodes vote, so they have exchanged handshakes and agreed on a format when this write succeeds.
     let issued_hlc = put_strong(&mut client, None).await.server_hlc;
     let id = |session| {
         Some(v1::RequestId {
@@ -152,12 +150,6 @@ async fn bytes_of_a_strong_put(format: u8) -> u64 {
     }
     let retry = put_strong(&mut cluster.client(1).await, id(1)).await;
     assert_eq!(retry.fence, first.fence);
+    assert!(least < 2500, "{least} bytes");
     cluster.stop_all().await;
-    least
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn format_3_sends_only_the_changed_request_ids_of_a_row_in_a_strong_put() {
-    let (whole, difference) = tokio::join!(bytes_of_a_strong_put(2), bytes_of_a_strong_put(3));
-    assert!(whole > 5000 && difference < 2500, "{whole}, {difference}");
 }

@@ -183,11 +183,8 @@ async fn no_node_discards_a_shard_that_it_could_not_recover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unreplicated_writes_survive_healing_in_a_cluster_without_a_configuration() {
-    // Limit the nodes to version 1 of the on-disk format, so that they never create a configuration (the agreed cluster metadata).
-    let mut cluster = Cluster::start_with(3, Engine::Fjall, |all| {
-        all.iter_mut().for_each(|it| it.format_max = Some(1))
-    });
+async fn unreplicated_writes_survive_the_healing_of_their_log() {
+    let mut cluster = Cluster::start(3, Engine::Fjall);
     cluster
         .client(1)
         .await

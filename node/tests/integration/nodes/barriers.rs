@@ -29,7 +29,7 @@ async fn awaited_for_weak_writes(cluster: &Cluster) -> Vec<String> {
 async fn unique_index_waits_for_a_node_with_unsent_and_timed_out_writes() {
     let mut cluster = Cluster::start(3, Engine::Fjall);
     let (mut first, mut last) = (cluster.client(0).await, cluster.client(2).await);
-    // The first configuration and stored format 4 need all nodes.
+    // The first configuration needs all nodes.
     until(async || manage(&first, create("key")).await).await;
     until(async || manage(&first, Some(Action::Drop(true))).await).await;
     first.put_when_there_is_a_quorum("ada", "taken").await;

@@ -382,8 +382,8 @@ async fn a_peer_connection_requires_the_certificate_of_the_node_named_in_its_han
     let settings = cluster.settings(0).clone();
     let names = Names::new(&settings.topology).unwrap();
     let hello = v1::PeerHello {
-        format_version: 1,
-        newest_format: 1,
+        format_version: 6,
+        newest_format: 6,
         cluster_id: CLUSTER.to_owned(),
         topology_epoch: 1,
         topology_digest: names.digest().to_be_bytes().to_vec().into(),

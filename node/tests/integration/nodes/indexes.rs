@@ -163,17 +163,3 @@ async fn the_only_replica_rebuilds_the_entries_of_a_damaged_table() {
     assert_eq!(status.into_inner().damage, "");
     cluster.stop_all().await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_index_requires_stored_format_4() {
-    let mut cluster = Cluster::start_with(1, Engine::Memory, |all| all[0].format_max = Some(3));
-    let client = cluster.client(0).await;
-    until(
-        async || match manage(&client, create("/a")).await.unwrap_err() {
-            status if status.message().contains("requires stored format 4") => Ok(()),
-            status => Err(status),
-        },
-    )
-    .await;
-    cluster.stop_all().await;
-}

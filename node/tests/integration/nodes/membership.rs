@@ -1,5 +1,5 @@
 //! Tests of nodes that block a topology change, and of nodes that are *force-removed*: removed while they are down, with the loss of any
-//! writes that only they had. The *stored format* is the version of the on-disk layout, and topology changes require format 2.
+//! writes that only they had.
 //!
 //! The last tests cover the topology changes that applications make with `ChangeKeyspaces`.
 
@@ -114,25 +114,10 @@ async fn every_node_rejects_force_removing_a_node_whose_votes_are_needed_for_rec
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_names_the_node_that_keeps_the_cluster_at_format_1() {
-    let hold_back = |all: &mut [Settings]| all[1].format_max = Some(1);
-    let mut cluster = Cluster::start_with(3, Engine::Fjall, hold_back);
-    let change = setting(&["keyspaces.orders.type=register"]);
-    for node in 0..3 {
-        until(async || match apply(&cluster, node, &change).await {
-            Err(why) if why.contains("that they support it: node-1; upgrade") => Ok(()),
-            said => Err(said),
-        })
-        .await;
-    }
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lacks_a_quorum_purges_an_unavailable_keyspace_at_format_4() {
+async fn a_node_that_lacks_a_quorum_purges_an_unavailable_keyspace() {
     let mut cluster = Cluster::start_with(3, Engine::Fjall, |all: &mut [Settings]| {
         for settings in all {
-            (settings.metrics_listen, settings.format_max) = (Some(settings.listen), Some(4));
+            settings.metrics_listen = Some(settings.listen);
             for (name, first_region) in [("pair", 1), ("orders", 2)] {
                 let mut keyspace = settings.topology.keyspaces[0].clone();
                 name.clone_into(&mut keyspace.name);
@@ -190,17 +175,6 @@ async fn plan_is_rejected_for_the_same_reason_as_the_change() {
         })
         .await;
     }
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_removed_while_down_does_not_block_the_upgrade_of_the_stored_format() {
-    let mut cluster = configured(3).await;
-    cluster.stop(2).await;
-    cluster.stop(0).await;
-    cluster.restart(0).await;
-    give_up(&cluster, "node-2").await;
-    until_metric(&cluster, 0, "hansa_format_written", "", 3).await;
     cluster.stop_all().await;
 }
 

@@ -6,6 +6,7 @@ mod certs;
 mod changes;
 mod extras;
 mod files;
+mod formats;
 mod http_writes;
 mod indexes;
 mod keyspace_numbers;

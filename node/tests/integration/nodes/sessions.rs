@@ -12,10 +12,9 @@ use super::membership::until_metric;
 use super::support::{Client, Cluster, KEYSPACE, options, until};
 
 /// Starts three regions. Nodes 0 and 3 divide the shards of the first region between them.
-fn start(format_max: Option<u8>) -> Cluster {
+fn start() -> Cluster {
     Cluster::start_with(4, Engine::Memory, |all| {
         for settings in all {
-            settings.format_max = format_max;
             settings.metrics_listen = Some(settings.listen);
             let topology = &mut settings.topology;
             let fourth = topology.regions.pop().unwrap();
@@ -101,10 +100,7 @@ async fn until_delivered(keys: &[String], read: impl AsyncFn() -> Result<Vec<v1:
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_streams_by_key_and_consumers_continue_past_a_dead_node() {
-    let mut cluster = start(None);
-    for node in 0..4 {
-        until_metric(&cluster, node, "hansa_format_written", "", 6).await;
-    }
+    let mut cluster = start();
     let readers = [
         ("near", cluster.client(0).await),
         ("far", cluster.client(1).await),
@@ -161,7 +157,7 @@ async fn sessions_streams_by_key_and_consumers_continue_past_a_dead_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_region_serves_the_changes_that_a_wiped_node_has_lost() {
-    let mut cluster = start(None);
+    let mut cluster = start();
     let keys: Vec<String> = (0..20).map(|it| it.to_string()).collect();
     let (reader, mut writer) = (cluster.client(0).await, cluster.client(1).await);
     for key in &keys {
@@ -176,33 +172,5 @@ async fn another_region_serves_the_changes_that_a_wiped_node_has_lost() {
     for client in [reader, cluster.client(3).await] {
         until_delivered(&keys, async || changes(&client, false).await).await;
     }
-    cluster.stop_all().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_node_blocks_scans_with_a_token_in_stored_format_4() {
-    let mut cluster = start(Some(4));
-    let (mut writer, reader) = (cluster.client(0).await, cluster.client(1).await);
-    for node in [0, 3] {
-        let mut client = cluster.client(node).await;
-        client.put_when_there_is_a_quorum("0", "old").await;
-    }
-    abort_node_3(&mut cluster).await;
-    for key in 0..20 {
-        let key = key.to_string();
-        writer.put(&key, "new", Level::Eventual).await.unwrap();
-    }
-    let token = until(async || match scan(&reader, Bytes::new(), 300).await {
-        Ok(page) if page.rows.len() == 20 => Ok(page.header.unwrap().session_token),
-        other => Err(other),
-    })
-    .await;
-
-    // The token covers the whole region. The dead node may have acknowledged older writes, and no other replica can rule that out.
-    until(async || match scan(&reader, token.clone(), 300).await {
-        Err(status) if status.message().contains("start a new session") => Ok(()),
-        other => Err(other),
-    })
-    .await;
     cluster.stop_all().await;
 }

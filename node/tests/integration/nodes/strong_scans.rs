@@ -30,7 +30,7 @@ async fn a_strong_page_reads_all_shards_in_one_round_trip() {
         let reply = reader.kv.clone().scan(request).await;
         reply.map(tonic::Response::into_inner)
     };
-    // The scan fails until the nodes have agreed on stored format 4, and needs more round trips until the writes have reached all nodes.
+    // The scan needs more round trips until the writes have reached all nodes.
     until(async || {
         let page = scan().await.map_err(|it| it.to_string())?;
         let header = page.header.unwrap();

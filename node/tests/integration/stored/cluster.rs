@@ -11,6 +11,7 @@ use hansa_proto::v1::get_reply::Content;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{GetRequest, Level, RequestOptions, ScanRequest, ScanRow, StatusRequest};
 pub(crate) use hansa_test_support::eventually as until;
+use hansa_test_support::loopback_host;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -31,6 +32,37 @@ pub(crate) const TOPOLOGY: &str = include_str!("../../stored/topology.toml");
 /// The sender that stops a node, and the node's task.
 pub(crate) type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError>>);
 
+/// The settings of one of the [`KEPT`] nodes, whose data directories are in `dir`. All nodes have fixed ports on `host`.
+pub(crate) fn settings(dir: &Path, engine: Engine, host: &str, node: usize) -> Settings {
+    let topology = TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY).unwrap();
+    let mut settings = Settings::new(KEPT[node], dir.join(KEPT[node]), topology).unwrap();
+    let peer_address = |node: usize| format!("{host}:{}", 21901 + node);
+    settings.listen = format!("{host}:{}", 21911 + node).parse().unwrap();
+    settings.peer_listen = peer_address(node).parse().unwrap();
+    settings.metrics_listen = None;
+    settings.engine = engine;
+    let names = settings.topology.nodes().map(|(_, it)| it.name.clone());
+    settings.dial = names.zip((0..).map(peer_address)).collect();
+    settings
+}
+
+/// Starts a node, and waits until it answers.
+pub(crate) async fn start(settings: Settings) -> Running {
+    let (address, listeners) = (settings.listen.to_string(), Listeners::open(&settings));
+    let (stop, stopped) = oneshot::channel();
+    let shutdown = async { drop(stopped.await) };
+    let mut served = tokio::spawn(server::run(settings, listeners.unwrap(), shutdown));
+    tokio::select! {
+        _ = until(async || levels(&address).await) => (stop, served),
+        ended = &mut served => panic!("the node did not start: {ended:?}"),
+    }
+}
+
+pub(crate) async fn stop((stop, served): Running) {
+    let _ = stop.send(());
+    served.await.unwrap().unwrap();
+}
+
 /// Running nodes.
 pub(crate) struct Nodes {
     /// The nodes' client addresses.
@@ -41,32 +73,12 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts the nodes whose data directories are in `dir`, and waits until they vote.
     pub(crate) async fn start(dir: &Path, engine: Engine) -> Nodes {
-        let topology = TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY).unwrap();
-        let mut all = KEPT.map(|name| {
-            let mut settings = Settings::new(name, dir.join(name), topology.clone()).unwrap();
-            settings.listen = "127.0.0.1:0".parse().unwrap();
-            settings.peer_listen = settings.listen;
-            settings.metrics_listen = None;
-            settings.engine = engine;
-            settings
-        });
-        let listeners = all.each_ref().map(|it| Listeners::open(it).unwrap());
-        let peers = listeners.each_ref().map(|it| it.peer_address().unwrap());
-        let addresses = listeners.each_ref().map(|it| it.client_address().unwrap());
-        let mut running = Vec::new();
-        for (settings, listeners) in all.iter_mut().zip(listeners) {
-            let dial = KEPT.iter().zip(&peers);
-            settings.dial = dial
-                .map(|(name, address)| ((*name).to_owned(), address.to_string()))
-                .collect();
-            let (stop, stopped) = oneshot::channel();
-            let shutdown = async {
-                let _ = stopped.await;
-            };
-            let served = server::run(settings.clone(), listeners, shutdown);
-            running.push((stop, tokio::spawn(served)));
+        let (host, mut addresses, mut running) = (loopback_host(), Vec::new(), Vec::new());
+        for node in 0..KEPT.len() {
+            let settings = settings(dir, engine, &host, node);
+            addresses.push(settings.listen.to_string());
+            running.push(start(settings).await);
         }
-        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         for address in &addresses {
             is_ready(address).await;
         }
@@ -75,9 +87,8 @@ impl Nodes {
 
     /// Stops the nodes one after the other.
     pub(crate) async fn stop(self) {
-        for (stop, served) in self.running {
-            let _ = stop.send(());
-            served.await.unwrap().unwrap();
+        for node in self.running {
+            stop(node).await;
         }
     }
 }
@@ -116,7 +127,7 @@ pub(crate) fn options(level: Level) -> Option<RequestOptions> {
 /// Reads all rows of all keyspaces at this level, and returns them in order, one per line.
 pub(crate) async fn rows(kv: &mut KvClient<Channel>, level: Level) -> String {
     let mut lines = Vec::new();
-    // List the keys at level session instead of strong, because scans have that level only from stored format 4 on.
+    // List the keys at level session instead of strong, because the releases that wrote the oldest fixtures have no strong scans.
     let pages = match level {
         Level::Strong => Level::Session,
         level => level,

@@ -1,4 +1,4 @@
-//! Upgrades a cluster from version 1 of the on-disk format (*format 1*), node by node. The cluster has a region that an operator has
+//! Migrates a stopped cluster from version 1 of the on-disk format (*format 1*). The cluster has a region that an operator has
 //! *evicted* because it was down, and a node whose logs were closed. Both return during the test, and a new node is added.
 //!
 //! When a node is down for some seconds, the other replicas in its region *close* its replication logs: they agree on where the logs end.
@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use hansa_node::server::{self, Listeners};
 use hansa_node::settings::{Settings, TopologySettings};
 use hansa_node::store::Engine;
 use hansa_proto::v1::admin_client::AdminClient;
@@ -19,9 +18,9 @@ use hansa_proto::v1::{
     ApplyTopologyRequest, EvictRegionRequest, GetRequest, Level, StatusReply, StatusRequest,
     TopologyReply, TopologyRequest, UpdateRequest,
 };
-use tokio::sync::oneshot;
+use hansa_test_support::loopback_host;
 
-use super::cluster::{Running, is_ready, levels, options, until};
+use super::cluster::{Running, is_ready, levels, options, start, stop, until};
 use super::make::{LOGS_ENDED, Node};
 use super::{file, pack};
 
@@ -163,7 +162,7 @@ pub(crate) async fn make(program: &str) {
     fs::write(file(PACKED), pack::pack(dir.path())).unwrap();
 }
 
-/// The cluster's nodes, which run in this process. They use fixed ports on a loopback address that is derived from the process ID.
+/// The cluster's nodes, which run in this process. They use fixed ports on a random loopback address.
 struct Cluster<'a> {
     dir: &'a Path,
     host: String,
@@ -183,24 +182,20 @@ impl Cluster<'_> {
         text.replace(MADE_ON, &self.host)
     }
 
-    async fn start(&mut self, node: usize, format_max: Option<u8>) {
+    async fn start(&mut self, node: usize) {
         self.stop(node).await;
         let topology = TopologySettings::from_text(Path::new("t"), &self.file(node == NEW));
         let (name, peer) = (NODES[node], format!("{}:{}", self.host, 21921 + node));
         let mut settings = Settings::new(name, self.dir.join(name), topology.unwrap()).unwrap();
         settings.listen = self.at(node).parse().unwrap();
         settings.peer_listen = peer.parse().unwrap();
-        (settings.metrics_listen, settings.format_max) = (None, format_max);
-        let (listeners, (stop, stopped)) =
-            (Listeners::open(&settings).unwrap(), oneshot::channel());
-        let served = server::run(settings, listeners, async { drop(stopped.await) });
-        self.running.insert(node, (stop, tokio::spawn(served)));
+        settings.metrics_listen = None;
+        self.running.insert(node, start(settings).await);
     }
 
     async fn stop(&mut self, node: usize) {
-        if let Some((stop, served)) = self.running.remove(&node) {
-            let _ = stop.send(());
-            served.await.unwrap().unwrap();
+        if let Some(running) = self.running.remove(&node) {
+            stop(running).await;
         }
     }
 
@@ -212,25 +207,25 @@ impl Cluster<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_closed_logs_and_an_evicted_region_is_upgraded_node_by_node() {
+async fn data_with_closed_logs_and_an_evicted_region_is_migrated() {
     let dir = tempfile::tempdir().unwrap();
     pack::unpack(&fs::read(file(PACKED)).unwrap(), dir.path());
-    let [_, high, middle, low] = std::process::id().to_be_bytes();
     let mut cluster = Cluster {
         dir: dir.path(),
-        host: format!("127.{}.{middle}.{low}", high | 128),
+        host: loopback_host(),
         running: BTreeMap::new(),
     };
     for node in THERE {
-        cluster.start(node, Some(1)).await;
+        cluster.start(node).await;
     }
     let first = cluster.at(0);
     assert!(status(&first).await.peers.iter().any(|it| it.evicted));
     shows(&first, "home", 101, Level::Eventual).await;
 
-    cluster.start(CLOSED, Some(1)).await;
+    // The node whose logs are closed migrates late, and each node then restarts in the migrated cluster.
+    cluster.start(CLOSED).await;
     for node in 0..EVICTED {
-        cluster.start(node, None).await;
+        cluster.start(node).await;
         cluster.is_ready(&[0, 1, CLOSED, 3]).await;
         for keyspace in ["wide", "home"] {
             add(&cluster.at(node), keyspace, 1000, Level::Session).await;
@@ -238,9 +233,9 @@ async fn data_with_closed_logs_and_an_evicted_region_is_upgraded_node_by_node() 
     }
     shows(&first, "wide", 4101, Level::Eventual).await;
 
-    cluster.start(EVICTED, None).await;
+    cluster.start(EVICTED).await;
     shows(&first, "wide", 4111, Level::Strong).await;
-    cluster.start(NEW, None).await;
+    cluster.start(NEW).await;
     let grow = ApplyTopologyRequest {
         file: cluster.file(true),
         ..ApplyTopologyRequest::default()
@@ -263,6 +258,8 @@ async fn data_with_closed_logs_and_an_evicted_region_is_upgraded_node_by_node() 
     for node in 0..NODES.len() {
         shows(&cluster.at(node), "wide", 4111, Level::Strong).await;
         shows(&cluster.at(node), "home", 4101, Level::Eventual).await;
+        let format = status(&cluster.at(node)).await.stored_format;
+        assert_eq!(format, u32::from(hansa_node::format::CURRENT));
     }
     for node in 0..NODES.len() {
         cluster.stop(node).await;

@@ -4,6 +4,7 @@
 mod cluster;
 mod evicted;
 mod make;
+mod migration;
 mod pack;
 
 use std::fs;
@@ -12,7 +13,8 @@ use std::path::{Path, PathBuf};
 use hansa_node::store::Engine;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::kv_client::KvClient;
-use hansa_proto::v1::{Level, TopologyRequest};
+use hansa_proto::v1::{Level, StatusRequest, TopologyRequest};
+use tempfile::TempDir;
 
 use cluster::{KEPT, Nodes, rows};
 
@@ -38,26 +40,41 @@ fn file(name: &str) -> PathBuf {
         .join(name)
 }
 
-async fn opens_whole((format, engine): (u8, Engine)) {
+fn unpack((format, engine): (u8, Engine)) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let packed = fs::read(file(&format!("{format}/{engine}.lz4"))).unwrap();
     pack::unpack(&packed, dir.path());
+    dir
+}
+
+/// Reads all rows from each node, at one level per node.
+async fn check_rows(nodes: &Nodes, (format, engine): (u8, Engine), levels: [Level; 2]) {
     let expected = fs::read_to_string(file(&format!("{format}/{engine}.txt"))).unwrap();
+    for (address, level) in nodes.addresses.iter().zip(levels) {
+        let mut kv = KvClient::connect(format!("http://{address}")).await;
+        let found = rows(kv.as_mut().unwrap(), level).await;
+        assert_eq!(found, expected, "{format}/{engine}, {level:?} at {address}");
+        let mut admin = AdminClient::connect(format!("http://{address}"))
+            .await
+            .unwrap();
+        let topology = admin.topology(TopologyRequest::default()).await;
+        let keyspaces = topology.unwrap().into_inner().keyspaces;
+        assert_eq!(keyspaces.iter().any(|it| it.name == ADDED), format > 1);
+        // The absent node holds back the switch to the newest format.
+        let status = admin.status(StatusRequest {}).await.unwrap().into_inner();
+        assert_eq!(status.stored_format, 6);
+    }
+}
+
+async fn opens_whole(fixture: (u8, Engine)) {
+    let dir = unpack(fixture);
     // Start twice, because the data that the first startup writes must also be complete.
     for levels in [
         [Level::Eventual, Level::Strong],
         [Level::Eventual, Level::Session],
     ] {
-        let nodes = Nodes::start(dir.path(), engine).await;
-        for (address, level) in nodes.addresses.iter().zip(levels) {
-            let mut kv = KvClient::connect(format!("http://{address}")).await;
-            let found = rows(kv.as_mut().unwrap(), level).await;
-            assert_eq!(found, expected, "{engine}, {level:?} at {address}");
-            let admin = AdminClient::connect(format!("http://{address}")).await;
-            let topology = admin.unwrap().topology(TopologyRequest::default()).await;
-            let keyspaces = topology.unwrap().into_inner().keyspaces;
-            assert_eq!(keyspaces.iter().any(|it| it.name == ADDED), format > 1);
-        }
+        let nodes = Nodes::start(dir.path(), fixture.1).await;
+        check_rows(&nodes, fixture, levels).await;
         nodes.stop().await;
     }
 }
