@@ -195,8 +195,7 @@ impl Admin {
         self.check_with(request).await
     }
 
-    /// For each `strong_only` keyspace, returns the nodes that have yet to send or confirm earlier eventual and session writes. A node
-    /// before version 0.4.0 returns an empty list.
+    /// For each `strong_only` keyspace, returns the nodes that have yet to send or confirm earlier eventual and session writes.
     #[doc(hidden)]
     pub async fn barriers(&self) -> Result<Vec<KeyspaceBarrier>, Error> {
         let request = v1::CheckRequest {
@@ -388,8 +387,7 @@ impl Admin {
     ///
     /// Fails with `CONDITION_FAILED` if the clocks differ from that time by more than a minute, with
     /// `INVALID` unless cluster time is behind them, and with `QUORUM_UNREACHABLE` if the node cannot
-    /// reach a majority of regions. Nodes of version 0.3.0 and older return `NOT_SERVED`. If the call
-    /// times out, the time may have been adopted anyway.
+    /// reach a majority of regions. If the call times out, the time may have been adopted anyway.
     pub async fn confirm_time(&self, calendar_time_ms: u64) -> Result<Duration, Error> {
         let mut client = self.client.clone();
         let request = v1::ConfirmTimeRequest { calendar_time_ms };
@@ -482,53 +480,21 @@ impl Admin {
     /// Reads the changes that were logged after a cursor, in the internal format of backups. An empty
     /// cursor returns the current position. The call does not wait for changes.
     ///
-    /// `hansa-sink` builds continuous backups from this call and [`Admin::read_shard`].
+    /// `hansa-sink` builds continuous backups from this call and [`Admin::read_shard`]. Each change is
+    /// returned as soon as this node's region has it, so the changes of the other regions continue
+    /// while one region is away.
+    ///
+    /// `keep` reports how long the caller keeps the changes restorable, which limits the recovery
+    /// period of DynamoDB tables. With `None`, the read does not count as a backup.
     ///
     /// # Errors
     ///
     /// Fails if the keyspace is unknown or the node does not respond in time. Fails with `NOT_HERE`
     /// or `CURSOR_TOO_OLD` if this node cannot serve the cursor; try another node.
-    pub async fn read_log(&self, keyspace: &str, cursor: &str) -> Result<ReadLogReply, Error> {
-        self.read_log_with(keyspace, cursor, false, Some(Duration::ZERO))
-            .await
-    }
-
-    /// Like [`read_log`](Admin::read_log), but returns each change as soon as this node's region has
-    /// it. The changes of the other regions therefore continue while one region is away.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`read_log`](Admin::read_log).
-    pub async fn read_log_by_region(
+    pub async fn read_log(
         &self,
         keyspace: &str,
         cursor: &str,
-    ) -> Result<ReadLogReply, Error> {
-        let keep = Some(Duration::ZERO);
-        self.read_log_for_backup(keyspace, cursor, keep).await
-    }
-
-    /// Like [`read_log_by_region`](Admin::read_log_by_region), but also reports how long the caller
-    /// keeps the changes restorable. That time limits the recovery period of DynamoDB tables. It is
-    /// `None` while the caller cannot restore the keyspace.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`read_log`](Admin::read_log).
-    pub async fn read_log_for_backup(
-        &self,
-        keyspace: &str,
-        cursor: &str,
-        keep: Option<Duration>,
-    ) -> Result<ReadLogReply, Error> {
-        self.read_log_with(keyspace, cursor, true, keep).await
-    }
-
-    async fn read_log_with(
-        &self,
-        keyspace: &str,
-        cursor: &str,
-        by_region: bool,
         keep: Option<Duration>,
     ) -> Result<ReadLogReply, Error> {
         let days = keep.unwrap_or_default().as_secs() / 86_400;
@@ -536,7 +502,7 @@ impl Admin {
         let request = v1::ReadLogRequest {
             keyspace: keyspace.to_owned(),
             cursor: cursor.to_owned(),
-            by_region,
+            by_region: true,
             keep_days: u32::try_from(days).unwrap_or(u32::MAX),
             is_unprotected: keep.is_none(),
         };

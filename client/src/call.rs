@@ -450,13 +450,7 @@ impl<R> Call<R> {
     }
 
     fn reply(&self, body: ReplyBody, about: CallSummary) -> Result<R, Error> {
-        let mut body = wire::indexes::as_scan(body);
-        wire::range::check_applied(&self.body, &body)?;
-        wire::fields::check_applied(&self.body, &body)?;
-        if let (RequestBody::Scan(scan), ReplyBody::Scan(page)) = (&self.body, &mut body) {
-            // A node of version 0.1.0 ignores the prefix and returns all rows.
-            page.rows.retain(|it| it.key.starts_with(&scan.key_prefix));
-        }
+        let body = wire::indexes::as_scan(body);
         let written = self.effect != Effect::Read;
         let has_withheld_row = wire::fields::has_withheld_row(&body);
         let is_incomplete = wire::batch_write::is_incomplete(&self.body, &body);
@@ -527,10 +521,9 @@ impl Call<Written> {
     /// expiry of the register that it replaces. A value that never expires stays permanent.
     ///
     /// If the row is absent or has expired, [`ttl`](Call::ttl) or the keyspace's TTL applies. Any
-    /// other write with this option fails as [`Invalid`](ErrorKind::Invalid). If the nodes are too
-    /// old for the option, nothing is sent, and the call fails with `NOT_SERVED`.
+    /// other write with this option fails as [`Invalid`](ErrorKind::Invalid).
     pub fn keep_ttl(mut self) -> Call<Written> {
-        if wire::keep_ttl::set(&mut self.body) {
+        if wire::set_keep_ttl(&mut self.body) {
             return self;
         }
         self.rejected(Error::invalid(

@@ -241,8 +241,7 @@ impl Changes {
     /// that holds a JSON object. Any other value of a register is
     /// [withheld](crate::Change::withheld).
     ///
-    /// The stream fails with `INVALID` if the list is empty, and with `NOT_SERVED` if the node is
-    /// too old to support fields.
+    /// The stream fails with `INVALID` if the list is empty.
     pub fn fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Changes {
         let names: Vec<String> = names.into_iter().map(Into::into).collect();
         if names.is_empty() {

@@ -322,7 +322,7 @@ impl Builder {
     /// The URL is `http://host:port`, or `https://host:port` together with
     /// [`certs`](Builder::certs). If the node reports a different region, or a different cluster
     /// than the first node that answered or its restored successor, the attempt fails with `WRONG_ENDPOINT` and the client
-    /// tries the next endpoint.
+    /// tries the next endpoint. The same happens with `NOT_SERVED` if the node is older than version 0.5.0.
     pub fn endpoint(mut self, region: impl Into<String>, url: impl Into<String>) -> Builder {
         self.endpoints.push((Some(region.into()), url.into()));
         self

@@ -202,8 +202,7 @@ impl Consumer {
     ///
     /// Process the changes of each key in order, and skip the rest of a key's changes after one
     /// fails. The changes after a failed or released change are delivered again, even if you
-    /// acknowledge them as done, and do not use up a try. Nodes of version 0.1.0 ignore this
-    /// setting.
+    /// acknowledge them as done, and do not use up a try.
     #[must_use]
     pub fn max_per_key(mut self, max: u32) -> Consumer {
         self.request.max_per_key = max;
@@ -224,7 +223,7 @@ impl Consumer {
     /// by the last pull. A worker that maintains a copy can use it to notice that it may have
     /// missed deletes.
     ///
-    /// Returns `None` until a node has reported the number. Nodes of version 0.1.0 do not report it.
+    /// Returns `None` until a node has reported the number.
     pub fn generation(&self) -> Option<u64> {
         self.generation
     }
@@ -389,7 +388,7 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// Fails if no node responds. Fails with `NOT_SERVED` if the node is older than version 0.5.0.
+    /// Fails if no node responds.
     ///
     /// # Cancel safety
     ///

@@ -24,6 +24,7 @@ use crate::pipe::{SILENT_AFTER, Stream, StreamFailure, StreamSignal};
 use crate::server_time::ServerTime;
 use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
+use crate::version;
 use crate::write_time::{WriteClass, WriteTimes};
 
 /// The first and the longest pause between background attempts to reconnect.
@@ -450,9 +451,10 @@ impl Endpoint {
         checked
     }
 
-    /// Checks the handshake against the expected cluster and the configured region.
+    /// Checks the handshake against the supported versions, the expected cluster and the configured region.
     fn check(&self, stream: Arc<Stream>) -> Result<Arc<Stream>, Error> {
         let hello = &stream.hello;
+        version::check(&self.url, &hello.version)?;
         let has_answered_before = self.lock().health.node.is_some();
         let admitted = self.shared.cluster().admit(&stream, has_answered_before);
         let has_moved = admitted.map_err(|cluster| {

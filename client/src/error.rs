@@ -365,6 +365,7 @@ impl Error {
     ///
     /// * `INVALID`: an argument or client setting is invalid.
     /// * `WRONG_ENDPOINT`: an endpoint belongs to a different region or cluster.
+    /// * `NOT_SERVED`: a node is older than version 0.5.0.
     /// * `UNREACHABLE`: no usable endpoint could be reached.
     /// * `CONNECTION_BROKEN`: the connection broke before the reply arrived.
     /// * `DEADLINE_EXCEEDED`: the call's deadline passed, or too little time was left to send a
@@ -413,8 +414,8 @@ impl Error {
     /// after the failure. Base the next attempt on this value and on its own etag, which can be
     /// newer than [`etag`](Error::etag).
     ///
-    /// Returns `None` if the node could not read the row in time, or is too old to report it. Read
-    /// the row at level strong in that case.
+    /// Returns `None` if the node could not read the row in time. Read the row at level strong in that
+    /// case.
     ///
     /// If the caller's grants are limited to some fields, the value has only those fields.
     pub fn current(&self) -> Option<&Found> {

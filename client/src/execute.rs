@@ -136,7 +136,7 @@ impl CallProgress {
             error.kind(),
             ErrorKind::Unreachable | ErrorKind::Unavailable | ErrorKind::Overloaded
         );
-        if describes_endpoint || error.reason() == "WRONG_ENDPOINT" {
+        if describes_endpoint || matches!(error.reason(), "WRONG_ENDPOINT" | "NOT_SERVED") {
             self.failures().insert(index, error.clone());
         }
     }
@@ -324,19 +324,8 @@ fn pin_regional_home(client: &Client, reply: &ReplyBody) {
 }
 
 /// The failure of a request that is newer than the node, which therefore finds no body in it.
-fn unsupported(body: &RequestBody) -> (AttemptFailure, Error) {
-    let message = match body {
-        RequestBody::Transact(_) => {
-            "this node does not support transactions: upgrade the cluster to version 0.3.0 or later"
-        }
-        RequestBody::QueryIndex(_) | RequestBody::Indexes(_) => {
-            "this node does not support indexes: upgrade the cluster to version 0.3.0 or later"
-        }
-        RequestBody::BatchWrite(_) => {
-            "this node does not support batch writes: upgrade it to version 0.3.0 or later, or send single writes"
-        }
-        _ => "this node's version does not support the request: upgrade the node",
-    };
+fn unsupported() -> (AttemptFailure, Error) {
+    let message = "this node's version does not support the request: upgrade the node";
     let error = Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message);
     (AttemptFailure::RejectedByNode, error)
 }
@@ -665,9 +654,7 @@ impl<'a> CallExecution<'a> {
         match outcome {
             Err(StreamFailure::NotSent(error)) => Err((AttemptFailure::NotSent, error)),
             Err(StreamFailure::Broken(why)) => Err((AttemptFailure::Broken, self.broken(&why))),
-            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => {
-                Err(unsupported(&self.plan.body))
-            }
+            Ok(ReplyBody::Error(refusal)) if refusal.field == "body" => Err(unsupported()),
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, true);
                 let ended = match self.moves_change_stream(&error) {
@@ -727,7 +714,7 @@ impl<'a> CallExecution<'a> {
                 self.progress
                     .unknown
                     .store(unknown_before, Ordering::Relaxed);
-                Err(unsupported(&self.plan.body))
+                Err(unsupported())
             }
             Ok(ReplyBody::Error(refusal)) => {
                 let error = wire::error(refusal, false);
@@ -789,8 +776,6 @@ impl<'a> CallExecution<'a> {
                 false => (AttemptFailure::RejectedPermanently, error),
             }
         })?;
-        wire::keep_ttl::check_supported(hello, &self.plan.body)
-            .map_err(|error| (AttemptFailure::RejectedByNode, error))?;
         if self.is_regional {
             let home = self
                 .client

@@ -107,8 +107,10 @@ struct ClusterState {
 /// Behavior that only this crate's tests can select.
 #[derive(Debug, Default)]
 pub(crate) struct TestOptions {
-    /// Acts like a node that does not support cancellation, pings, transactions, `keep_ttl` or extensions.
-    pub(crate) is_old_version: bool,
+    /// Replaces the version that the nodes report.
+    version: Option<String>,
+    /// Rejects every request as one that is newer than the node.
+    pub(crate) knows_no_request: bool,
     /// The only token that is accepted. Without it, no token is needed.
     pub(crate) token: Option<String>,
     pub(crate) topology: Option<TopologyReply>,
@@ -141,6 +143,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Makes the nodes report this version from now on.
+    #[doc(hidden)]
+    pub fn set_version(&self, version: &str) {
+        lock(&self.shared.options).version = Some(version.to_owned());
+    }
+
     /// Starts one node for each entry in `regions`, on ports chosen by the operating system.
     ///
     /// A region's first node is named `REGION-1`. If the region is listed again, its second node is

@@ -22,8 +22,8 @@ pub struct Fenced<R, F = Option<u64>> {
     /// The fencing number, or one for each row of a batch.
     ///
     /// It is `None` at levels other than strong, for other value types, for an absent row, for a
-    /// value that was written at a weaker level, for a write that returns no
-    /// [`etag`](Written::etag), and if the node is too old to report it.
+    /// value that was written at a weaker level, and for a write that returns no
+    /// [`etag`](Written::etag).
     pub fence: F,
 }
 

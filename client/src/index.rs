@@ -13,7 +13,7 @@ use crate::admin::{IndexInfo, IndexVerification};
 use crate::call::{Call, Effect};
 use crate::client::Client;
 use crate::consistency::Consistency;
-use crate::error::{Applied, Error, ErrorKind};
+use crate::error::Error;
 use crate::{scope, wire};
 
 /// The most keys of invalid rows in the result of one node.
@@ -180,7 +180,6 @@ impl Client {
         let reply = self
             .change_index("create_index", keyspace, name, action)
             .await?;
-        check_requirements(&spec.spec, &reply).map_err(name_call)?;
         Ok(reply.changed)
     }
 
@@ -305,24 +304,6 @@ fn request(keyspace: &str, name: &str, action: Option<Action>) -> v1::IndexesReq
     }
 }
 
-/// Rejects the reply of an older node, which creates the index without the option that it does not know.
-fn check_requirements(sent: &v1::IndexSpec, reply: &v1::IndexesReply) -> Result<(), Error> {
-    let lacking = |created: &v1::IndexSpec| {
-        let json = (sent.require_json && !created.require_json).then_some("require_json");
-        json.or((sent.require_types && !created.require_types).then_some("require_types"))
-    };
-    let mut created = reply.indexes.iter().filter_map(|it| it.spec.as_ref());
-    let Some(option) = created.find_map(lacking) else {
-        return Ok(());
-    };
-    let message = format!(
-        "the index exists, but this node does not support `{option}`; upgrade all nodes, and \
-         create the index again"
-    );
-    let (kind, applied) = (ErrorKind::Invalid, Applied::Maybe);
-    Err(Error::new(kind, applied, "NOT_SERVED", message))
-}
-
 /// Adds one page of a verification to the result of its node.
 fn add_page(nodes: &mut Vec<IndexVerification>, page: IndexVerification) {
     let Some(sum) = nodes.iter_mut().find(|it| it.node == page.node) else {
@@ -353,27 +334,6 @@ fn add_page(nodes: &mut Vec<IndexVerification>, page: IndexVerification) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_creation_fails_if_the_node_has_ignored_a_requirement() {
-        let plain = IndexSpec::new().spec;
-        let reply = |spec: &v1::IndexSpec| v1::IndexesReply {
-            indexes: vec![IndexInfo {
-                spec: Some(spec.clone()),
-                ..IndexInfo::default()
-            }],
-            ..v1::IndexesReply::default()
-        };
-        assert!(check_requirements(&plain, &reply(&plain)).is_ok());
-        for IndexSpec { spec: strict, .. } in [
-            IndexSpec::new().require_json(),
-            IndexSpec::new().require_types(),
-        ] {
-            assert!(check_requirements(&strict, &reply(&strict)).is_ok());
-            let error = check_requirements(&strict, &reply(&plain)).unwrap_err();
-            assert_eq!(error.reason(), "NOT_SERVED");
-        }
-    }
 
     #[test]
     fn verification_adds_the_pages_of_each_node_and_keeps_a_late_error() {

@@ -146,16 +146,6 @@ fn is_temporary(error: &Error) -> bool {
     )
 }
 
-/// An older node reports only that it does not know the call.
-fn advise_upgrade(error: Error) -> Error {
-    if error.reason() != "NOT_SERVED" {
-        return error;
-    }
-    let message = "this node cannot change keyspaces: upgrade it to 0.5.0 or later";
-    Error::new(ErrorKind::Invalid, Applied::No, "NOT_SERVED", message)
-        .at(error.endpoint(), error.attempts())
-}
-
 impl Client {
     /// Creates the keyspaces that do not exist yet, all or none. When the call returns, you can use them in every region that responds.
     ///
@@ -170,7 +160,6 @@ impl Client {
     ///
     /// * `CHANGE_REFUSED`: a keyspace exists with other settings, or the cluster has too many keyspaces.
     /// * `INVALID`: a name or a setting is invalid.
-    /// * `NOT_SERVED`: no endpoint runs version 0.5.0 or later.
     pub async fn create_keyspaces(&self, specs: &[KeyspaceSpec]) -> Result<(), Error> {
         let request = v1::ChangeKeyspacesRequest {
             create: specs.iter().map(|it| it.0.clone()).collect(),
@@ -241,12 +230,7 @@ impl Client {
     ) -> Result<(), Error> {
         let call = |admin: Admin| {
             let (admin, request) = (admin.waiting_at_least(CHANGE_WITHIN), request.clone());
-            async move {
-                admin
-                    .change_keyspaces(request)
-                    .await
-                    .map_err(advise_upgrade)
-            }
+            async move { admin.change_keyspaces(request).await }
         };
         let outcome = self.call_any_admin(call).await;
         outcome.map_err(|error| error.in_call(method, ""))
@@ -298,21 +282,5 @@ impl Client {
             true => reported.after_unknown(),
             false => reported,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_unknown_call_gets_the_advice_to_upgrade() {
-        let advised = |reason: &str| {
-            advise_upgrade(Error::new(ErrorKind::Invalid, Applied::No, reason, "no"))
-        };
-        let old = advised("NOT_SERVED");
-        assert_eq!((old.reason(), old.applied()), ("NOT_SERVED", Applied::No));
-        assert!(old.message().contains("upgrade it to 0.5.0"), "{old}");
-        assert_eq!(advised("CHANGE_REFUSED").message(), "no");
     }
 }

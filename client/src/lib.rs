@@ -126,7 +126,7 @@
 //! 4. `execute.rs`: the loop of attempts. `route.rs` orders the endpoints, `retry.rs` decides
 //!    whether another attempt is safe, and `request_ids.rs` identifies writes for deduplication.
 //! 5. `endpoint.rs`: the connection to one node and its health. `dial.rs` and `token.rs` supply TLS
-//!    and credentials.
+//!    and credentials, and `version.rs` rejects old nodes.
 //! 6. `pipe.rs`: multiplexes requests over one gRPC stream.
 //! 7. `wire.rs`: converts the reply to the types in `reply.rs` and `error.rs`.
 //!
@@ -194,6 +194,7 @@ mod token;
 mod token_text;
 mod transact;
 mod transaction;
+mod version;
 mod wire;
 mod write_time;
 

@@ -293,7 +293,7 @@ impl Claim {
                 Applied::Maybe,
                 "NOT_SERVED",
                 "the node returned no fencing number, so the lock is being released: use a \
-                 register keyspace, and upgrade all nodes",
+                 register keyspace",
             )),
             Err(error) => {
                 self.may_be_stored = was_stored || error.applied() == Applied::Maybe;

@@ -260,8 +260,6 @@ macro_rules! operations {
             ///
             /// The client retries the call as it retries a single write, but does not retry failed
             /// items. If any item has a condition, the default level of the batch is strong.
-            ///
-            /// The call fails with `NOT_SERVED` if the nodes are older than version 0.3.0.
             pub fn batch_write(
                 &self,
                 keyspace: impl Into<String>,

@@ -31,8 +31,6 @@ use crate::wire;
 
 /// The maximum number of requests queued for the transport. It is enough to fill a packet.
 const OUTBOX_REQUESTS: usize = 64;
-/// The maximum number of requests in flight on one stream, if the server does not report a limit.
-const IN_FLIGHT_DEFAULT: usize = 1024;
 /// A request is large if its encoding has more bytes than this.
 const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of the large requests in flight on one stream. The node reads a stream in order, so a request that waited
@@ -75,8 +73,6 @@ pub(crate) enum StreamSignal {
 #[derive(Debug)]
 pub(crate) struct RequestSlot {
     in_flight: OwnedSemaphorePermit,
-    /// For a waiting read at a node that has only one limit: its share of that limit.
-    shared: Option<OwnedSemaphorePermit>,
     /// `None` for a small request.
     bytes: Option<OwnedSemaphorePermit>,
     outbox: OwnedSemaphorePermit,
@@ -89,7 +85,6 @@ struct OpenRequest {
     sent: Moment,
     /// `None` for a ping.
     in_flight: Option<OwnedSemaphorePermit>,
-    _shared: Option<OwnedSemaphorePermit>,
     bytes: Option<OwnedSemaphorePermit>,
 }
 
@@ -134,14 +129,6 @@ impl SharedStreamState {
         opened: Moment,
         partial: Arc<AtomicU64>,
     ) -> SharedStreamState {
-        let in_flight = match hello.in_flight_max {
-            0 => IN_FLIGHT_DEFAULT,
-            bound => bound as usize,
-        };
-        let waiting = match hello.waiting_max {
-            0 => in_flight - in_flight / 4,
-            bound => bound as usize,
-        };
         let slots = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         SharedStreamState {
             open: Mutex::new(Some(HashMap::new())),
@@ -149,8 +136,8 @@ impl SharedStreamState {
             next_id: AtomicU64::new(1),
             outbox,
             outbox_slots: slots(OUTBOX_REQUESTS),
-            slots: slots(in_flight),
-            waiting_slots: slots(waiting),
+            slots: slots(hello.in_flight_max as usize),
+            waiting_slots: slots(hello.waiting_max as usize),
             large_bytes: slots(LARGE_IN_FLIGHT_BYTES_MAX),
             confirmation: Confirmation::new(opened),
             partial,
@@ -178,15 +165,13 @@ impl SharedStreamState {
         self.outbox.send(outgoing).is_ok()
     }
 
-    /// Sends a ping, and returns the receiver of its reply. A node that does not know pings replies with an error, which also
-    /// shows that it is alive.
+    /// Sends a ping, and returns the receiver of its reply.
     fn ping(&self) -> oneshot::Receiver<pipe_reply::Body> {
         let (id, (caller, reply)) = (self.next_id(), oneshot::channel());
         let open = OpenRequest {
             caller,
             sent: Moment::now(),
             in_flight: None,
-            _shared: None,
             bytes: None,
         };
         if let Some(calls) = self.lock().as_mut() {
@@ -312,11 +297,10 @@ impl Stream {
     /// Fails if the stream breaks first.
     pub(crate) async fn reserve(&self, body: &pipe_request::Body) -> Result<RequestSlot, Error> {
         use pipe_request::Body::{Changes, Pull};
-        let (calls, waits) = (&self.calls, matches!(body, Changes(_) | Pull(_)));
-        let own = if waits {
-            &calls.waiting_slots
-        } else {
-            &calls.slots
+        let calls = &self.calls;
+        let own = match body {
+            Changes(_) | Pull(_) => &calls.waiting_slots,
+            _ => &calls.slots,
         };
         // The bytes come first, so that a request does not hold a slot while it waits for them.
         let size = body.encoded_len();
@@ -325,13 +309,8 @@ impl Stream {
             false => None,
         };
         let in_flight = acquire(own).await?;
-        let shared = match waits && self.hello.waiting_max == 0 {
-            true => Some(acquire(&calls.slots).await?),
-            false => None,
-        };
         Ok(RequestSlot {
             in_flight,
-            shared,
             bytes,
             outbox: acquire(&calls.outbox_slots).await?,
         })
@@ -351,7 +330,6 @@ impl Stream {
             caller,
             sent: Moment::now(),
             in_flight: Some(slot.in_flight),
-            _shared: slot.shared,
             bytes: slot.bytes,
         };
         match self.calls.lock().as_mut() {
@@ -401,10 +379,7 @@ struct CancelOnDrop<'a> {
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        // A node that cannot cancel counts the request until it replies, so the slot stays taken.
-        if self.stream.hello.supports_cancel
-            && let Some(open) = self.stream.calls.remove(self.id)
-        {
+        if let Some(open) = self.stream.calls.remove(self.id) {
             let cancel = PipeRequest {
                 id: self.id,
                 cancel: true,

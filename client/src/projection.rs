@@ -105,7 +105,6 @@ impl<R> Call<R> {
     /// The call fails with one of these reasons:
     ///
     /// * `INVALID`: the list is empty, or the call is another operation.
-    /// * `NOT_SERVED`: the node is too old to support fields.
     /// * `NOT_JSON_OBJECT`: a register does not hold a JSON object. A scan with `projected` returns
     ///   such a row without its value instead.
     pub fn fields(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Call<R> {

@@ -71,8 +71,6 @@ pub struct Count {
 /// println!("{:?} of {}", newest.rows, spring.count().await?.count);
 /// # Ok(()) }
 /// ```
-///
-/// A call fails with `NOT_SERVED` if the node is too old to support one of these options.
 impl<R: Paged> Call<R> {
     /// Sets an inclusive lower bound.
     pub fn gte(self, bound: impl AsRef<[u8]>) -> Call<R> {
@@ -112,7 +110,7 @@ impl<R: Paged> Call<R> {
     /// partition key must be that of the query. A [page token](Call::page_token) overrides this position. If an index query is sorted
     /// by `order` fields, use [`IndexQuery::start_after`](crate::IndexQuery::start_after).
     pub fn start_after(mut self, key: impl Into<Key>) -> Call<R> {
-        let position = Some(wire::range::start_after(key.into(), Vec::new()));
+        let position = Some(wire::start_after(key.into(), Vec::new()));
         match &mut self.body {
             RequestBody::Scan(request) => request.start_after = position,
             RequestBody::QueryIndex(request) => request.start_after = position,

@@ -251,8 +251,7 @@ impl Got {
 pub enum Checked {
     /// The row still has the given version, so its value was not sent.
     Unchanged(Receipt),
-    /// The row has changed or is absent. Older nodes that do not support conditional reads always
-    /// return this variant.
+    /// The row has changed or is absent.
     Got(Got),
 }
 

@@ -46,7 +46,6 @@ use crate::wire;
 /// * `CONTENDED`: other transactions kept some rows locked until the deadline.
 /// * `NOT_UNIQUE`: another row has the same value in a [unique index](crate::IndexSpec::unique).
 /// * `WRONG_TYPE`, `OVERFLOW`: a row is not a register, or its value does not allow the arithmetic.
-/// * `NOT_SERVED`: the nodes are too old to run transactions.
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is awaited"]
 pub struct Transact {

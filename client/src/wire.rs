@@ -8,8 +8,6 @@
 //! * `consumers.rs`: replies about named consumers.
 //! * `fields.rs`: requests that are limited to some fields.
 //! * `indexes.rs`: replies about indexes.
-//! * `keep_ttl.rs`: the option `keep_ttl`, and the check that a node supports it.
-//! * `range.rs`: the check that a node applied the range, start and slice of a request.
 //! * `transact.rs`: the outcomes of transactions.
 //! * `unanswered.rs`: the error for requests that a node had not read when it closed the stream.
 
@@ -18,8 +16,6 @@ pub(crate) mod changes;
 pub(crate) mod consumers;
 pub(crate) mod fields;
 pub(crate) mod indexes;
-pub(crate) mod keep_ttl;
-pub(crate) mod range;
 pub(crate) mod transact;
 pub(crate) mod unanswered;
 
@@ -298,6 +294,26 @@ pub(crate) fn set_ttl(body: &mut RequestBody, ttl: Duration) -> bool {
     // Saturating is safe, because the server rejects any value above its limit.
     *place = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     true
+}
+
+/// Sets the option `keep_ttl`. Returns false if the request does not support it.
+pub(crate) fn set_keep_ttl(body: &mut RequestBody) -> bool {
+    match body {
+        RequestBody::Put(request) => request.keep_ttl = true,
+        RequestBody::Atomic(request) => request.keep_ttl = true,
+        RequestBody::CompareAndSet(request) if request.value.is_some() => request.keep_ttl = true,
+        _ => return false,
+    }
+    true
+}
+
+/// The position after a row whose `order` fields have these values.
+pub(crate) fn start_after(key: Key, order: Vec<Bytes>) -> v1::StartAfter {
+    v1::StartAfter {
+        key: key.partition,
+        sort: key.sort,
+        order,
+    }
 }
 
 /// Sets the context of a write to the etag of an earlier read. Returns false if the request does not support a context.

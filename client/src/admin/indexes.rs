@@ -10,7 +10,7 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails with `NOT_SERVED` if the node is too old for indexes. Also fails if the node does not respond in time.
+    /// Fails if the node does not respond in time.
     pub async fn list_indexes(&self) -> Result<Vec<v1::IndexInfo>, Error> {
         // The node may wait until this deadline for the progress of an unreachable peer.
         let deadline_ms = (self.time / 2).as_millis().clamp(1, 60_000) as u32;

@@ -11,8 +11,8 @@ impl Admin {
     ///
     /// # Errors
     ///
-    /// Fails with `NOT_SERVED` if the cluster does not write stored format 5. If a majority of
-    /// regions does not respond in time, the restore may have been recorded anyway.
+    /// Fails if a majority of regions does not respond in time. The restore may then have been
+    /// recorded anyway.
     #[doc(hidden)]
     pub async fn record_restore(
         &self,

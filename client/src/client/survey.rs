@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use super::Builder;
 use crate::admin::{Admin, NodeInfo, Standing, StatusReply, TopologyReply};
 use crate::error::{Error, ErrorKind};
+use crate::version;
 
 /// A node that has responded.
 #[derive(Clone, Debug)]
@@ -44,7 +45,8 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// If no node responds, returns the first error, and prefers an error that a node has sent.
+    /// If no node responds, returns the first error, and prefers an error that a node has sent. A node before version 0.5.0 counts as not
+    /// responding.
     #[doc(hidden)]
     pub async fn find_nodes(
         &self,
@@ -200,6 +202,7 @@ async fn contact(
     // A new connection also picks up renewed certificates.
     let admin = builder.connect_admin(&url).await?;
     let status = admin.status().await?;
+    version::check(&url, &status.version).map_err(|error| error.at(&url, 1))?;
     Ok(FoundNode { url, admin, status })
 }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::call::{Call, Effect};
 use crate::client::Client;
-use crate::error::{Applied, Error, ErrorKind};
+use crate::error::Error;
 use crate::reply::Handle;
 use crate::wire;
 
@@ -129,7 +129,6 @@ impl Acknowledger {
             earlier.push(handle.replace_deadline(deadline));
         }
         let reply = self.send(Some(node), request).await;
-        let reply = reply.and_then(|it| self.check_extended(it));
         for (handle, earlier) in handles.iter().zip(earlier) {
             if !reply
                 .as_ref()
@@ -139,18 +138,6 @@ impl Acknowledger {
             }
         }
         Ok(lost_handles(handles, &reply?))
-    }
-
-    /// Rejects the reply of a node that has ignored the extensions.
-    fn check_extended(&self, reply: v1::AckReply) -> Result<v1::AckReply, Error> {
-        if reply.extended > 0 || !reply.lost.is_empty() {
-            return Ok(reply);
-        }
-        let message = "this node cannot extend deliveries, so their deadlines are unchanged: \
-                       upgrade it to version 0.5.0, or raise `answer_within`";
-        let reason = wire::fields::NOT_SERVED;
-        let error = Error::new(ErrorKind::Invalid, Applied::No, reason, message);
-        Err(error.in_call("extend", &self.keyspace))
     }
 
     /// Sends the request to `node` first. The call runs in its own task, so it continues if the future is dropped.

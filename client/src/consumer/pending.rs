@@ -94,13 +94,11 @@ impl PullParameters {
                 delivery.handle.replace_deadline(deadline);
             }
         }
-        let may_be_lost = outcome.as_ref().is_err_and(|error| {
-            Changes::goes_on_after(error) || error.reason() == wire::fields::NOT_SERVED
-        });
+        let may_be_lost = outcome.as_ref().is_err_and(Changes::goes_on_after);
         slot.replace(Some(outcome));
         caller.send_replace(());
         if may_be_lost {
-            // The node may have sent changes in a reply that never arrived, or that was discarded because it ignored the fields.
+            // The node may have sent changes in a reply that never arrived.
             self.cancel().await;
         }
         // This leaves most of the acknowledgment timeout to the worker that collects the reply.

@@ -14,8 +14,6 @@ use hansa_proto::v1;
 use hansa_proto::v1::pipe_reply::Body as Reply;
 use hansa_proto::v1::pipe_request::Body as Request;
 
-use crate::wire::range::has_position;
-
 /// Keyspace, partition key, sort key, element.
 type RowKey = (String, Bytes, Bytes, Option<Bytes>);
 
@@ -248,7 +246,7 @@ impl FakeStore {
             Request::Transact(r) => self.transact(r),
             Request::Touch(r) => self.touch(r),
             Request::Clear(r) => self.clear(r),
-            Request::Scan(r) if has_position(r) => Err(refused(
+            Request::Scan(r) if r.start_after.is_some() || r.slices > 1 => Err(refused(
                 12,
                 "NOT_SERVED",
                 "the fake cluster does not support `start_after` or slices: test with a real node",

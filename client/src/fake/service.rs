@@ -46,7 +46,13 @@ impl Service {
             .await;
     }
 
+    fn version(&self) -> String {
+        let version = lock(&self.shared.options).version.clone();
+        version.unwrap_or_else(|| env!("CARGO_PKG_VERSION").to_owned())
+    }
+
     fn hello(&self) -> Reply {
+        let version = self.version();
         let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
         let options = lock(&self.shared.options);
         Reply::Hello(v1::Hello {
@@ -57,21 +63,13 @@ impl Service {
             region: self.region.clone(),
             epoch: options.topology.as_ref().map_or(1, |it| it.epoch),
             server_hlc: server_hlc + (options.handshake_ahead_ms << 16),
-            version: "fake".to_owned(),
+            version,
             in_flight_max: 1024,
-            waiting_max: if options.is_old_version { 0 } else { 4096 },
-            supports_cancel: !options.is_old_version,
-            supports_keep_ttl: !options.is_old_version,
+            waiting_max: 4096,
+            supports_cancel: true,
+            supports_keep_ttl: true,
             time_lead_ms: 0,
         })
-    }
-
-    fn pong(&self) -> Reply {
-        let is_old_version = lock(&self.shared.options).is_old_version;
-        match is_old_version {
-            true => Reply::Error(v1::Error::default()),
-            false => self.hello(),
-        }
     }
 
     fn accepts(&self, authorization: &str) -> bool {
@@ -107,7 +105,7 @@ impl Service {
             let id = request.id;
             if request.cancel {
                 unanswered.remove(&id);
-            } else if request.ping && send(&outbox, id, self.pong()).await.is_err() {
+            } else if request.ping && send(&outbox, id, self.hello()).await.is_err() {
                 return;
             }
             let Some(body) = request.body else { continue };
@@ -184,9 +182,7 @@ impl Service {
 
     fn answer(&self, body: &Request) -> Reply {
         let options = options(body);
-        if matches!(body, Request::Transact(_) | Request::BatchWrite(_))
-            && lock(&self.shared.options).is_old_version
-        {
+        if lock(&self.shared.options).knows_no_request {
             return Reply::Error(v1::Error {
                 field: "body".to_owned(),
                 ..v1::Error::default()
@@ -256,12 +252,6 @@ impl Service {
                 .behind
                 .contains(&self.node.as_str());
             return empty_page(request, header(0), is_behind);
-        }
-        if matches!(body, Request::Ack(_)) && lock(&self.shared.options).is_old_version {
-            return Reply::Ack(v1::AckReply {
-                header: Some(header(0)),
-                ..v1::AckReply::default()
-            });
         }
         let nodes = &self.shared.nodes;
         let server_hlc = self.shared.first_hlc + lock(&self.shared.data).version;
@@ -440,7 +430,7 @@ impl Admin for Service {
             node: self.node.clone(),
             region: self.region.clone(),
             epoch: 1,
-            version: "fake".to_owned(),
+            version: self.version(),
             standing: v1::Standing::Voting.into(),
             levels: ["eventual", "session", "strong"].map(str::to_owned).into(),
             incarnation: 1,

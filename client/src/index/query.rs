@@ -135,7 +135,7 @@ impl IndexQuery {
         order: impl IntoIterator<Item = impl Into<IndexValue>>,
     ) -> IndexQuery {
         let order = order.into_iter().map(|it| it.into().0).collect();
-        self.request.start_after = Some(wire::range::start_after(key.into(), order));
+        self.request.start_after = Some(wire::start_after(key.into(), order));
         self
     }
 

@@ -118,12 +118,6 @@ async fn batch_write_rejects_invalid_batches_before_sending_and_names_old_nodes(
         assert_eq!((error.kind(), error.field()), (ErrorKind::Invalid, field));
     }
     assert!(asked(&cluster).is_empty());
-    cluster.options().is_old_version = true;
-    let error = client.batch_write("profiles", [put()]).await.unwrap_err();
-    assert_eq!(
-        (error.reason(), error.applied()),
-        ("NOT_SERVED", Applied::No)
-    );
 }
 
 #[tokio::test]

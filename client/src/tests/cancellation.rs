@@ -254,20 +254,17 @@ async fn cancelled_admin_calls_leave_the_connection_usable() {
 
 #[tokio::test]
 async fn waiting_readers_never_starve_other_calls() {
-    for (is_old_version, open) in [(false, 1100), (true, 768)] {
-        let cluster = Cluster::start(&["eu-central"]).unwrap();
-        cluster.options().is_old_version = is_old_version;
-        let client = builder(&cluster).deadline(LONG).build().await.unwrap();
-        (0..open).for_each(|_| cluster.nodes[0].fault(Fault::Silence));
-        let mut readers = JoinSet::new();
-        for _ in 0..1100 {
-            let mut changes = client.changes("profiles");
-            readers.spawn(async move { changes.next().await.is_some() });
-        }
-        until(|| cluster.unanswered() == open).await;
-        let put = client.put("profiles", "k", "v").into_future();
-        timeout(LONG / 2, put).await.unwrap().unwrap();
-        drop(readers);
-        until(|| is_old_version || cluster.unanswered() == 0).await;
+    let cluster = Cluster::start(&["eu-central"]).unwrap();
+    let client = builder(&cluster).deadline(LONG).build().await.unwrap();
+    let mut readers = JoinSet::new();
+    for _ in 0..1100 {
+        cluster.nodes[0].fault(Fault::Silence);
+        let mut changes = client.changes("profiles");
+        readers.spawn(async move { changes.next().await.is_some() });
     }
+    until(|| cluster.unanswered() == 1100).await;
+    let put = client.put("profiles", "k", "v").into_future();
+    timeout(LONG / 2, put).await.unwrap().unwrap();
+    drop(readers);
+    until(|| cluster.unanswered() == 0).await;
 }

@@ -51,14 +51,13 @@ async fn run_retries_a_temporary_error_and_returns_a_permanent_error() {
 }
 
 #[tokio::test]
-async fn extension_fails_if_the_node_ignores_it() {
+async fn failed_extension_keeps_the_deadline() {
     let (cluster, client) = one_node().await;
-    cluster.options().is_old_version = true;
     let (consumer, deadline) = (client.consumer("profiles", "c"), Instant::now());
     let handle = Handle::new("1".to_owned(), cluster.nodes[0].name.clone(), deadline);
+    // The fake does not serve acknowledgments.
     let extension = consumer.extend(vec![handle.clone()], Duration::from_secs(60));
     let error = extension.await.unwrap_err();
     assert_eq!((error.reason(), error.call()), ("NOT_SERVED", "extend"));
-    assert!(error.message().contains("upgrade"), "{error}");
     assert_eq!(handle.deadline(), deadline);
 }

@@ -113,3 +113,13 @@ async fn find_nodes_separates_other_clusters_and_fails_only_without_any_response
     let error = builder.find_nodes(&[], &[], None).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
 }
+
+#[tokio::test]
+async fn search_for_nodes_rejects_an_unsupported_version() {
+    let cluster = Cluster::start(&["eu"]).unwrap();
+    cluster.set_version("0.4.0");
+    let (builder, urls) = (Client::builder(), [cluster.nodes[0].url()]);
+    let error = builder.find_nodes(&urls, &[], None).await.unwrap_err();
+    assert_eq!(error.reason(), "NOT_SERVED");
+    assert!(error.message().contains("runs Hansa `0.4.0`"), "{error}");
+}

@@ -80,21 +80,6 @@ async fn transact_add_keeps_the_expiry_unless_it_has_a_ttl() {
 }
 
 #[tokio::test]
-async fn keep_ttl_is_not_sent_to_a_node_that_would_ignore_it() {
-    let cluster = Cluster::start(&["eu-central"]).unwrap();
-    cluster.options().is_old_version = true;
-    let client = builder(&cluster).build().await.unwrap();
-    for result in write_in_every_way(&client).await {
-        let error = result.unwrap_err();
-        assert_eq!(
-            (error.reason(), error.field(), error.applied()),
-            ("NOT_SERVED", "keep_ttl", Applied::No)
-        );
-    }
-    assert!(cluster.seen().is_empty());
-}
-
-#[tokio::test]
 async fn keep_ttl_is_rejected_unless_a_register_is_written() {
     let (cluster, client) = three().await;
     let cas = client.cas("profiles", "a", Expect::Absent, None);

@@ -231,29 +231,6 @@ async fn an_oversized_request_is_rejected_by_field_without_affecting_other_calls
 }
 
 #[tokio::test]
-async fn abandoned_requests_count_until_they_are_answered_if_the_node_cannot_cancel() {
-    let cluster = Cluster::start(&["eu-central"]).unwrap();
-    cluster.options().is_old_version = true;
-    let client = builder(&cluster).build().await.unwrap();
-    let in_flight_max = 1024;
-    for _ in 0..in_flight_max {
-        cluster.nodes[0].fault(Fault::Silence);
-    }
-    let mut calls = tokio::task::JoinSet::new();
-    for _ in 0..in_flight_max + 10 {
-        let call = client.increment("stock", "k", 1);
-        calls.spawn(call.deadline(Duration::from_secs(2)).into_future());
-    }
-    let mut unknown = 0;
-    while let Some(ended) = calls.join_next().await {
-        let error = ended.unwrap().unwrap_err();
-        unknown += usize::from(error.applied() == Applied::Maybe);
-    }
-    assert_eq!(unknown, in_flight_max);
-    assert_eq!(cluster.seen().len(), in_flight_max);
-}
-
-#[tokio::test]
 async fn calls_without_a_level_leave_the_choice_to_the_keyspace() {
     let (cluster, client) = three().await;
     let receipts = [

@@ -257,3 +257,15 @@ async fn concurrent_writes_use_different_session_ids() {
     let last = cluster.seen().last().unwrap().request_id.unwrap();
     assert!(sessions.contains(&last.0) && last.1 == 2);
 }
+
+#[tokio::test]
+async fn a_request_that_no_node_knows_is_not_served() {
+    let (cluster, client) = three().await;
+    cluster.options().knows_no_request = true;
+    let error = client.put("profiles", "a", "v").await.unwrap_err();
+    assert_eq!(
+        (error.reason(), error.applied()),
+        ("NOT_SERVED", Applied::No)
+    );
+    assert!(error.attempts() >= 3, "{error}");
+}

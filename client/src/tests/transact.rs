@@ -128,18 +128,6 @@ async fn transact_resolves_an_unknown_outcome_only_with_a_recorded_one() {
 }
 
 #[tokio::test]
-async fn transact_explains_an_older_node() {
-    let (cluster, client) = three().await;
-    cluster.options().is_old_version = true;
-    let error = client.transact().delete("profiles", "a").await.unwrap_err();
-    assert_eq!(
-        (error.reason(), error.applied()),
-        ("NOT_SERVED", Applied::No)
-    );
-    assert!(error.message().contains("does not support transactions"));
-}
-
-#[tokio::test]
 async fn transact_goes_only_to_a_region_that_may_serve_all_items() {
     let (cluster, client) = two_homes().await;
     let european = client

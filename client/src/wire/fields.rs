@@ -6,9 +6,6 @@ use hansa_proto::v1::pipe_request::Body as RequestBody;
 
 use crate::error::{Applied, Error, ErrorKind};
 
-/// The reason of the error for a node that has ignored the fields.
-pub(crate) const NOT_SERVED: &str = "NOT_SERVED";
-
 /// The error for an empty list. A node would return all fields.
 pub(crate) fn empty_list() -> Error {
     Error::invalid("the list of fields is empty: name at least one field, or omit `fields`")
@@ -39,29 +36,6 @@ pub(crate) fn projection(header: Option<&v1::ReplyHeader>) -> Option<Vec<String>
     Some(projection.fields.clone())
 }
 
-/// Rejects a reply that does not confirm the fields of its request. An older node ignores them, and returns whole values.
-pub(crate) fn check_applied(request: &RequestBody, reply: &ReplyBody) -> Result<(), Error> {
-    let options = match request {
-        RequestBody::Get(it) => it.options.as_ref(),
-        RequestBody::BatchGet(it) => it.options.as_ref(),
-        RequestBody::Scan(it) => it.options.as_ref(),
-        RequestBody::QueryIndex(it) => it.options.as_ref(),
-        RequestBody::Changes(it) => it.options.as_ref(),
-        RequestBody::Pull(it) => it.options.as_ref(),
-        _ => None,
-    };
-    if options.is_none_or(|it| it.fields.is_empty()) || projection(super::header(reply)).is_some() {
-        return Ok(());
-    }
-    let message = "this node does not support `fields`; upgrade it, or connect to an upgraded node";
-    Err(Error::new(
-        ErrorKind::Invalid,
-        Applied::No,
-        NOT_SERVED,
-        message,
-    ))
-}
-
 /// Whether the reply is a page of a scan with a withheld value.
 pub(crate) fn has_withheld_row(reply: &ReplyBody) -> bool {
     matches!(reply, ReplyBody::Scan(page) if page.rows.iter().any(|it| it.withheld))
@@ -81,13 +55,10 @@ mod tests {
     use super::*;
     use crate::wire::{self, CallSummary};
 
-    fn reply(projection: Option<v1::Projection>, withheld: bool) -> ReplyBody {
+    fn reply(withheld: bool) -> ReplyBody {
         ReplyBody::Scan(v1::ScanReply {
             header: Some(v1::ReplyHeader {
-                receipt: Some(v1::Receipt {
-                    projection,
-                    ..Default::default()
-                }),
+                receipt: Some(v1::Receipt::default()),
                 ..Default::default()
             }),
             rows: vec![v1::ScanRow {
@@ -99,18 +70,6 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_of_a_node_that_ignored_the_fields_is_rejected() {
-        let mut request = RequestBody::Scan(v1::ScanRequest::default());
-        assert!(check_applied(&request, &reply(None, false)).is_ok());
-        set(&mut request, vec!["town".to_owned()]).unwrap();
-        wire::set_options(&mut request, v1::RequestOptions::default());
-        let error = check_applied(&request, &reply(None, false)).unwrap_err();
-        assert_eq!(error.reason(), NOT_SERVED);
-        let limited = reply(Some(v1::Projection::default()), false);
-        assert!(check_applied(&request, &limited).is_ok());
-    }
-
-    #[test]
     fn a_withheld_value_is_not_decoded_as_a_row() {
         let about = CallSummary {
             attempts: 1,
@@ -118,7 +77,7 @@ mod tests {
             named: None,
             is_retry: false,
         };
-        assert!(wire::page(reply(None, false), about.clone()).is_some());
-        assert!(wire::page(reply(None, true), about).is_none());
+        assert!(wire::page(reply(false), about.clone()).is_some());
+        assert!(wire::page(reply(true), about).is_none());
     }
 }

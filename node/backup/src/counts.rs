@@ -15,11 +15,3 @@ pub fn add(total: &mut RestoreCounts, more: RestoreCounts) {
         replaced_tables: total.replaced_tables + more.replaced_tables,
     };
 }
-
-/// The counts in a reply about this number of rows. A node before version 0.4.0 does not read the rows back.
-pub fn of_reply(counts: Option<RestoreCounts>, rows: u32) -> RestoreCounts {
-    counts.unwrap_or(RestoreCounts {
-        unverified: u64::from(rows),
-        ..RestoreCounts::default()
-    })
-}

@@ -145,16 +145,14 @@ pub fn is_final_rejection(reason: &str, field: &str) -> bool {
     ) || field == CONSENT_FIELD
 }
 
-/// Joins the listings of the nodes that have answered. If none has, returns the last error. Ignores nodes that are too old for indexes.
+/// Joins the listings of the nodes that have answered. If none has, returns the last error.
 pub fn join_listings<E>(
     replies: impl IntoIterator<Item = Result<Vec<IndexInfo>, E>>,
-    reason: impl Fn(&E) -> &str,
 ) -> Result<Vec<IndexInfo>, E> {
     let (mut listings, mut failed) = (Vec::new(), None);
     for reply in replies {
         match reply {
             Ok(indexes) => listings.push(indexes),
-            Err(error) if reason(&error) == "NOT_SERVED" => {}
             Err(error) => failed = Some(error),
         }
     }
@@ -431,14 +429,11 @@ mod tests {
     #[test]
     fn joined_listings_fail_only_if_a_node_has_failed_and_none_has_answered() {
         let listed = || Ok(vec![IndexInfo::default()]);
-        let old = || Err("NOT_SERVED".to_owned());
         let down = || Err("UNREACHABLE".to_owned());
-        let join =
-            |replies: [Result<Vec<IndexInfo>, String>; 2]| join_listings(replies, String::as_str);
+        let join = |replies: [Result<Vec<IndexInfo>, String>; 2]| join_listings(replies);
         assert_eq!(join([listed(), listed()]).unwrap().len(), 2);
         assert_eq!(join([listed(), down()]), listed());
-        assert_eq!(join([old(), old()]), Ok(Vec::new()));
-        assert_eq!(join([down(), old()]), down());
+        assert_eq!(join([down(), down()]), down());
     }
 
     #[test]

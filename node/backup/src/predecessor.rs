@@ -10,9 +10,9 @@ use crate::earlier::SavedRestore;
 use crate::format::Manifest;
 
 /// The warning for a cluster that cannot store the record.
-pub const NOT_RECORDED: &str = "the cluster cannot record the restore before stored format 5, or while a region of a new cluster is down, \
-                                so edge sites and readers of change streams will not learn of it yet. Start and upgrade all nodes, and \
-                                then run the same command again to record the restore. Do not run `hansa site resume` instead";
+pub const NOT_RECORDED: &str = "the cluster cannot record the restore while a region of a new cluster is down, so edge sites and readers \
+                                of change streams will not learn of it yet. Start all nodes, and then run the same command again to \
+                                record the restore. Do not run `hansa site resume` instead";
 
 /// The cause of a `QUORUM_UNREACHABLE` for the cluster's first configuration change. A record can be that change, which needs all regions,
 /// while the rows need only a majority.

@@ -154,14 +154,11 @@ impl Chain {
             self.late_ms = self.late_ms.max(late_ms);
         }
         self.through_ms = self.through_ms.max(through_ms);
-        // A node of version 0.2.0 reports no regions.
-        if !regions.is_empty() {
-            let merged = regions.iter().map(|(region, time_ms)| {
-                let known_ms = self.regions.get(region).copied().unwrap_or(0);
-                (region.clone(), known_ms.max(*time_ms))
-            });
-            self.regions = merged.collect();
-        }
+        let merged = regions.iter().map(|(region, time_ms)| {
+            let known_ms = self.regions.get(region).copied().unwrap_or(0);
+            (region.clone(), known_ms.max(*time_ms))
+        });
+        self.regions = merged.collect();
         for time_ms in self.regions.values_mut() {
             *time_ms = self.through_ms.max(*time_ms);
         }

@@ -136,9 +136,7 @@ pub(super) async fn copy<C: Cluster>(
             Err(error) => return Ok(Err(error)),
         };
         batch.more = reply.more && reply.cursor != batch.cursor;
-        if !reply.regions.is_empty() {
-            batch.regions = region_times(&reply);
-        }
+        batch.regions = region_times(&reply);
         if reply.earliest_ms > 0 {
             let known_ms = batch.earliest_ms.unwrap_or(u64::MAX);
             batch.earliest_ms = Some(known_ms.min(reply.earliest_ms));

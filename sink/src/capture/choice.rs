@@ -45,9 +45,8 @@ impl Choice {
             current_regions: if has_quorum { current } else { 0 },
             advances: reply.cursor != cursor,
         };
-        // The times of a full page say nothing about the node, and a node of version 0.2.0 reports none.
-        let has_majority =
-            reply.more || reply.regions.is_empty() || 2 * current > reply.regions.len();
+        // The times of a full page say nothing about the node.
+        let has_majority = reply.more || 2 * current > reply.regions.len();
         let is_final = rank.advances && has_majority && (has_quorum || self.best.is_none());
         if is_final || self.best.as_ref().is_none_or(|it| rank > it.0) {
             self.best = Some((rank, reply));
@@ -114,11 +113,5 @@ mod tests {
         // Neither side has a quorum.
         check(&[(false, "a", &[0, 9]), (false, "b", &[1, 0])], "a", 2);
         check(&[(false, "same", &[9, 9]), (false, "b", &[9, 0])], "b", 2);
-        // The nodes run version 0.2.0.
-        check(
-            &[(true, "same", &[]), (true, "b", &[]), (true, "c", &[])],
-            "b",
-            2,
-        );
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Survey {
     pub(super) cluster_id: String,
     /// The earliest clock of any responding node. One clock that jumps ahead therefore cannot make backups expire.
     pub(super) clock_ms: u64,
-    /// From a node that reaches a quorum. `None` if there is no such node, or if it is older than version 0.4.0.
+    /// From a node that reaches a quorum. `None` if there is no such node.
     pub(super) reading: Option<Reading>,
     pub(super) topology: TopologyReply,
     /// The incarnation of each responding node.
@@ -201,8 +201,6 @@ impl Failures {
     fn into_error(self) -> anyhow::Error {
         match self.error {
             None => anyhow!("no up-to-date node that stores the keyspace is responding"),
-            Some(error) if error.reason() == "NOT_SERVED" => anyhow::Error::from(error)
-                .context("the nodes do not support continuous backup: upgrade the cluster"),
             Some(error) => error.into(),
         }
     }
@@ -265,7 +263,7 @@ impl Cluster for LiveCluster {
                 continue;
             }
             let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
-            match admin.read_log_for_backup(keyspace, cursor, keep).await {
+            match admin.read_log(keyspace, cursor, keep).await {
                 Ok(reply) => {
                     *of_region += 1;
                     if choice.offer(cursor, &node.status, reply) {
@@ -330,13 +328,10 @@ impl Cluster for LiveCluster {
         let nodes = self.nodes().map(|it| it.responding.clone());
         let mut listed = None;
         for node in nodes.unwrap_or_default() {
-            listed = match node.admin.list_indexes().await {
-                Ok(indexes) => Some(SavedIndexes::of(indexes)),
-                // A cluster with such an old node cannot have indexes.
-                Err(error) if error.reason() == "NOT_SERVED" => Some(SavedIndexes::default()),
-                Err(_) => continue,
-            };
-            break;
+            if let Ok(indexes) = node.admin.list_indexes().await {
+                listed = Some(SavedIndexes::of(indexes));
+                break;
+            }
         }
         let mut last = lock(&self.indexes);
         *last = listed.or(last.take());
@@ -367,31 +362,28 @@ impl Cluster for LiveCluster {
     }
 }
 
-/// Whether a node has every change that the chain's cursor has passed.
+/// Whether a node has every change that the chain's cursor has passed. These reads store nothing, so they must not count as a backup.
 async fn has_cursor(node: &Node, cluster: ClusterId, chain: &Chain) -> Result<bool, Error> {
     let keyspace = chain.keyspace.name.as_str();
     let admin = node.admin.waiting_at_least(LOG_TIMEOUT);
-    if chain.regions.is_empty() {
-        // Every replica has the changes up to a stable cursor. But a node without a quorum may have been evicted without knowing it, and
-        // the stable time then advances without it.
-        return Ok(node.status.strong_available
-            || admin.read_log(keyspace, "").await?.through_ms >= chain.through_ms);
-    }
     // The position usually suffices. A read from the cursor would also return a page of changes for each shard.
-    let position = admin.read_log_by_region(keyspace, "").await?;
+    let position = admin.read_log(keyspace, "", None).await?;
     if cursors::is_reached(cluster, &chain.cursor, &position) {
         return Ok(true);
     }
-    match admin.read_log_by_region(keyspace, &chain.cursor).await {
-        Ok(reply) if !reply.regions.is_empty() => Ok(reply.has_cursor),
+    match admin.read_log(keyspace, &chain.cursor, None).await {
+        Ok(reply) => Ok(reply.has_cursor),
         Err(error) if error.reason() != "CURSOR_TOO_OLD" => Err(error),
-        // The node runs version 0.2.0, or the full backup has outlasted the change history.
-        _ => Ok(is_beyond(&position, chain)),
+        // The full backup has outlasted the change history.
+        Err(_) => Ok(is_beyond(&position, chain)),
     }
 }
 
 /// Whether a node's current position is after the chain's cursor in every region. The same millisecond does not prove that.
 pub(super) fn is_beyond(position: &ReadLogReply, chain: &Chain) -> bool {
+    if chain.regions.is_empty() {
+        return position.through_ms > chain.through_ms;
+    }
     chain.regions.iter().all(|(name, time_ms)| {
         let region = position.regions.iter().find(|it| it.region == *name);
         region.map_or(position.through_ms, |it| it.through_ms) > *time_ms

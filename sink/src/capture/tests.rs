@@ -68,8 +68,6 @@ struct Conditions {
     paused_at_ms: Option<u64>,
     /// The nodes have the writes of the far region only up to this time.
     away_since_ms: Option<u64>,
-    /// Whether the nodes run version 0.2.0, whose stream waits for all regions.
-    is_old: bool,
     /// The time of a further write, and the later time at which the near region logs it.
     late: Option<(u64, u64)>,
     is_cut_off: bool,
@@ -251,7 +249,7 @@ impl Cluster for Model {
         let conditions = self.conditions().clone();
         let near_ms = conditions.paused_at_ms.unwrap_or(self.now_ms() - 1000);
         let far_ms = near_ms.min(conditions.away_since_ms.unwrap_or(u64::MAX));
-        let resolved = [if conditions.is_old { far_ms } else { near_ms }, far_ms];
+        let resolved = [near_ms, far_ms];
         let from = times_of(cursor).unwrap_or(resolved);
         let lacks_far = from[1] < conditions.far_history_from_ms.min(resolved[1]);
         if from[0] < conditions.history_from_ms || lacks_far {
@@ -273,13 +271,11 @@ impl Cluster for Model {
             cursor: format!("{} {}", to[0], to[1]),
             more: to[0] < resolved[0] || to[1] < resolved[1],
             through_ms: to[0].min(to[1]),
+            earliest_ms: earliest_ms.unwrap_or(0),
             lost: std::mem::take(&mut self.conditions().lost),
             ..ReadLogReply::default()
         };
-        if !conditions.is_old {
-            reply.earliest_ms = earliest_ms.unwrap_or(0);
-            set_regions(&mut reply, to);
-        }
+        set_regions(&mut reply, to);
         Ok(reply)
     }
 

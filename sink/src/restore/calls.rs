@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is retried. This is enough for a node to restart.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 
-/// How long the nodes may take to learn of a new keyspace, or to agree on the stored format after a new cluster has started.
+/// How long the nodes may take to learn of a new keyspace.
 pub(super) const SETTLES_WITHIN: Duration = Duration::from_secs(15);
 
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -47,12 +47,6 @@ pub(super) async fn find_nodes(connection: &ConnectionOptions) -> anyhow::Result
     Nodes::find(connection).await
 }
 
-/// Whether all responding nodes have version 0.4.0 or later, which is the first that reports the lead of its time.
-pub(super) fn are_upgraded(nodes: &Nodes) -> bool {
-    let mut responding = nodes.responding.iter();
-    responding.all(|it| it.status.time_lead_ms.is_some())
-}
-
 /// The nodes to which the rows of one keyspace may be sent.
 #[derive(Clone)]
 pub(super) struct Caller {
@@ -63,7 +57,7 @@ pub(super) struct Caller {
 
 fn patience_with(error: &Error) -> Duration {
     match (error.reason(), error.kind()) {
-        ("UNKNOWN_KEYSPACE" | "NOT_SERVED", _) => SETTLES_WITHIN,
+        ("UNKNOWN_KEYSPACE", _) => SETTLES_WITHIN,
         (
             _,
             ErrorKind::Overloaded

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use hansa_backup::counts::of_reply;
 use hansa_backup::tables::REPLACED_WITHIN;
 use hansa_client::admin::{RestoreRowsReply, RestoreRowsRequest};
 use hansa_client::{Bytes, Error};
@@ -84,7 +83,7 @@ impl Upload<'_> {
             && let Some(oldest) = self.sent.pop_front()
         {
             let reply = oldest.reply.await??;
-            let read_back = of_reply(reply.counts, reply.restored);
+            let read_back = reply.counts.unwrap_or_default();
             // The position stays before this batch, so a resumed restore writes it again.
             ensure!(
                 read_back.missing == 0,
@@ -104,13 +103,12 @@ impl Upload<'_> {
     }
 }
 
-/// Writes the rows after the record's position, and marks the record as complete. `is_upgraded` means that the nodes accept deleted counters.
+/// Writes the rows after the record's position, and marks the record as complete.
 pub(super) async fn copy_rows(
     archive: &Archive,
     point: &RestorePoint,
     temporary: &Path,
     target: &str,
-    is_upgraded: bool,
     store: &mut RecordStore,
     record: &mut Record,
 ) -> anyhow::Result<()> {
@@ -138,7 +136,7 @@ pub(super) async fn copy_rows(
         replaced_tables: 0,
     };
     let (then, now) = (Hlc::from_ms(point.time_ms), Hlc::from_ms(now_ms));
-    let (mut progress, mut unprotected) = (Progress::new(target), 0_u64);
+    let mut progress = Progress::new(target);
     while let Some(row) = history.next_row().await? {
         match row.state().filter(|_| is_left(&row.key)) {
             Some(state) if state.is_found(now) => {
@@ -149,12 +147,8 @@ pub(super) async fn copy_rows(
                 upload.expired += u64::from(state.is_found(then));
                 // An edge site uploads its totals again, and only the record of their deletion cancels them.
                 if let Some(deleted) = state.deleted_totals().filter(State::has_site_totals) {
-                    if is_upgraded {
-                        upload.batch.push(archived_row(&row.name, Some(&deleted)));
-                        upload.deleted += 1;
-                    } else {
-                        unprotected += 1;
-                    }
+                    upload.batch.push(archived_row(&row.name, Some(&deleted)));
+                    upload.deleted += 1;
                 }
             }
             None => {}
@@ -168,12 +162,6 @@ pub(super) async fn copy_rows(
     // The empty position of the last batch keeps row keys out of the finished record.
     upload.send(&[]).await?;
     upload.wait_until_at_most(0).await?;
-    if unprotected > 0 {
-        note!(
-            "warning: {target}: nodes before version 0.4.0 cannot restore the deletion of {unprotected} counters of edge sites, so their \
-             old totals return with the next upload; to prevent that, upgrade all nodes and restore into a new keyspace or cluster"
-        );
-    }
     if upload.replaced_tables > 0 {
         let count = upload.replaced_tables;
         note!(

@@ -135,7 +135,7 @@ async fn wait_until_ready(
     let mut builds = Builds::default();
     loop {
         let calls = nodes.responding.iter().map(|it| it.admin.list_indexes());
-        let listed = join_listings(join_all(calls).await, Error::reason).ok()?;
+        let listed = join_listings(join_all(calls).await).ok()?;
         let is_checking = has_running_check(&listed, keyspaces) && began.elapsed() < CHECK_WAIT;
         if !builds.are_advancing(&listed, expected, Instant::now().into_std()) && !is_checking {
             return Some(listed);

@@ -7,7 +7,7 @@ use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore};
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
 
 use super::basis::Basis;
-use super::calls::{Caller, are_upgraded};
+use super::calls::Caller;
 use super::copy::copy_rows;
 use super::predecessor;
 use super::progress::row_count;
@@ -136,10 +136,7 @@ impl Job {
         }
         for (rows, why) in [
             (superseded, "lost to writes of clients"),
-            (
-                unverified,
-                "not verified, because their reads failed or the nodes are older than version 0.4.0",
-            ),
+            (unverified, "not verified, because their reads failed"),
         ] {
             if rows > 0 {
                 println!("  read back: {} ({why})", row_count(rows));
@@ -213,7 +210,7 @@ impl Job {
             else {
                 continue;
             };
-            if !are_upgraded(nodes) || !predecessor::begin(nodes, &job.target, &restore).await? {
+            if !predecessor::begin(nodes, &job.target, &restore).await? {
                 note!("warning: {NOT_RECORDED}");
                 break;
             }
@@ -297,17 +294,7 @@ impl Job {
             false => note!("{target}: writing rows"),
         }
         let (point, temporary) = (&self.point, options.temporary_directory());
-        let is_upgraded = are_upgraded(nodes);
-        copy_rows(
-            &archive,
-            point,
-            &temporary,
-            target,
-            is_upgraded,
-            &mut store,
-            record,
-        )
-        .await?;
+        copy_rows(&archive, point, &temporary, target, &mut store, record).await?;
         predecessor::finish(nodes, target, self.restore.take()).await
     }
 }

@@ -1,20 +1,14 @@
 //! Stores the restore record (`hansa_backup::predecessor`) of a target keyspace.
 
-use std::time::Duration;
-
 use anyhow::Context as _;
 use hansa_backup::earlier::SavedRestore;
 use hansa_backup::predecessor::{FIRST_CONFIGURATION, next_record};
 use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore};
-use tokio::time::sleep;
 
-use super::calls::{Caller, are_upgraded};
+use super::calls::Caller;
 use super::record::{Goal, Record};
 use crate::archive::coverage::Missing;
 use crate::nodes::Nodes;
-
-/// How long the nodes may take to learn of a new stored format.
-const FORMAT_SPREADS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The time up to which a restore to `time_ms` has the writes of all regions.
 fn complete_ms(time_ms: u64, missing: &[Missing]) -> u64 {
@@ -27,7 +21,7 @@ fn existing<'a>(nodes: &'a Nodes, target: &str) -> Option<&'a KeyspaceRestore> {
 
 /// Whether the cluster lacks the record of a restore that has written all of its rows.
 pub(super) fn is_unrecorded(nodes: &Nodes, target: &str, goal: &Goal) -> bool {
-    are_upgraded(nodes) && accepts_late_record(existing(nodes, target), &goal.cluster_id)
+    accepts_late_record(existing(nodes, target), &goal.cluster_id)
 }
 
 /// A late record must not replace that of another restore. It replaces that of `hansa site resume`, which has the ID 0, in a new cluster,
@@ -60,7 +54,7 @@ pub(super) fn record_of(
     )
 }
 
-/// Records the start of a restore. Returns false if the cluster cannot store records.
+/// Records the start of a restore. Returns false if the cluster cannot store records while a node is down.
 pub(super) async fn begin(
     nodes: &Nodes,
     target: &str,
@@ -69,23 +63,15 @@ pub(super) async fn begin(
     let caller = Caller::any(nodes)?;
     let members: usize = nodes.topology.regions.iter().map(|it| it.nodes.len()).sum();
     let has_silent_node = nodes.responding.len() < members;
-    for pause in [Duration::ZERO, FORMAT_SPREADS_WITHIN] {
-        sleep(pause).await;
-        let stored = caller.call((), |node, ()| async move {
-            match node.record_restore(target, restore, false).await {
-                Err(error) if error.reason() == "NOT_SERVED" => Ok(false),
-                Err(error) if has_silent_node && error.has_cause(FIRST_CONFIGURATION) => Ok(false),
-                outcome => outcome.map(|_| true),
-            }
-        });
-        let stored = stored.await;
-        if stored
-            .with_context(|| format!("cannot record the start of the restore into `{target}`"))?
-        {
-            return Ok(true);
+    let stored = caller.call((), |node, ()| async move {
+        match node.record_restore(target, restore, false).await {
+            Err(error) if has_silent_node && error.has_cause(FIRST_CONFIGURATION) => Ok(false),
+            outcome => outcome.map(|_| true),
         }
-    }
-    Ok(false)
+    });
+    stored
+        .await
+        .with_context(|| format!("cannot record the start of the restore into `{target}`"))
 }
 
 /// The record of a command that was killed after it had saved its last progress.

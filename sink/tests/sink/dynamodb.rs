@@ -1,4 +1,6 @@
-//! Undoing changes to a table of the DynamoDB API, and its deletion.
+//! Point-in-time recovery of a table of the DynamoDB API, and undoing changes to the table and its deletion.
+
+use std::fs;
 
 use serde_json::{Value as Json, json};
 
@@ -129,4 +131,44 @@ async fn undo_brings_back_items_and_a_deleted_table() {
     undo("dynamodb-catalog", &from, &to);
     undo("dynamodb", &from, &to);
     until_only(world, item("a", "paid")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_full_backup_does_not_count_as_point_in_time_recovery() {
+    let world = &World::start(false).await;
+    let table = json!({
+        "BillingMode": "PAY_PER_REQUEST",
+        "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
+        "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
+    });
+    let created = call(world, "CreateTable", table).await;
+    assert!(created["TableDescription"].is_object(), "{created}");
+
+    // A directory in place of the first shard's file makes each full backup fail after it has compared its cursor with a node.
+    let archive = world.folder.path().join("archive");
+    for (chain, full) in (1..=2).flat_map(|chain| (1..=100).map(move |full| (chain, full))) {
+        let file = format!("keyspaces/dynamodb/{chain}/full/{full}-1/dynamodb-0000.rows");
+        fs::create_dir_all(archive.join(file)).unwrap();
+    }
+    let _backup = world.run(&format!(
+        "[[backup]]\nname = \"main\"\nto = \"file://{}\"\nkeyspaces = [\"dynamodb-catalog\", \"dynamodb\"]\n",
+        archive.display()
+    ));
+    world
+        .says("keyspace `dynamodb`: a full backup failed")
+        .await;
+
+    let request = json!({"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true}});
+    for node in 0..3 {
+        let url = url_at(world, 900 + node);
+        let mut reply = String::new();
+        until("the table at the node", async || {
+            let response = call_at(&url, "UpdateContinuousBackups", request.clone()).await;
+            reply = response.unwrap_or_default().to_string();
+            reply.contains("ContinuousBackups")
+        })
+        .await;
+        let expected = "no continuous backup is known to read keyspace `dynamodb`";
+        assert!(reply.contains(expected), "{reply}");
+    }
 }

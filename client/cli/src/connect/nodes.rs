@@ -171,11 +171,6 @@ impl ClusterInfo {
         statuses[(statuses.len() - 1) / 2]
     }
 
-    /// Whether all responding nodes have version 0.4.0 or later, which is the first that reports the lead of its time.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.statuses.iter().all(|it| it.time_lead_ms.is_some())
-    }
-
     /// Builds the table that maps the names of the cluster's regions, nodes and keyspaces to their numeric IDs.
     pub(crate) fn names(&self) -> Result<Names, Failure> {
         self.described.names().map_err(|it| {

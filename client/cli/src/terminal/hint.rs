@@ -162,7 +162,7 @@ fn of_index(error: &Error, hansa: &str) -> Option<String> {
     {
         return None;
     }
-    if error.applied() == Applied::Maybe && error.reason() != "NOT_SERVED" {
+    if error.applied() == Applied::Maybe {
         return Some(
             "repeat the command; creating or dropping an index twice is harmless".to_owned(),
         );

@@ -136,7 +136,7 @@ fn a_backup_merges_into_a_cluster_with_a_different_topology() {
 
     // Strong writes from before the restore are preserved.
     away.ok(&["kv", "incr", "stock", "tea", "100", "--level", "strong"]);
-    // This scan succeeds once the nodes have agreed on the stored format that the index also needs.
+    // Wait until the new cluster serves strong requests.
     away.until(&["kv", "scan", "locks", "--level", "strong"], 0);
     let restored = away.json(&["backup", "restore", &backup]);
     assert_eq!(restored["rows"], saved["rows"]);

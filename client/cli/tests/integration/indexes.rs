@@ -83,7 +83,7 @@ fn indexes_and_strong_scans_work_across_regions() {
     let session = format!("--level session --session {}", session.display());
     at(here, &format!("kv put orders malformed {{ {session}"));
 
-    // This scan succeeds once the nodes have agreed on the stored format that indexes also need.
+    // Wait until the new cluster serves strong requests.
     cluster.until(&words("kv scan locks --level strong"), 0);
     let definition = "orders by-status --match /status:string --order /placed:number";
     assert_eq!(
@@ -144,7 +144,7 @@ fn indexes_and_strong_scans_work_across_regions() {
     assert_eq!(code(&unchecked), 1, "{}", err(&unchecked));
 }
 
-/// Starts one node, and waits for the stored format that indexes need.
+/// Starts one node, and waits until it serves strong requests.
 fn start_with_users(id: &'static str, is_strong_only: bool) -> Cluster {
     const LOCKS: (&str, &str, &str) = ("locks", "register", "strong_only");
     let cluster = Cluster::start(Shape {

@@ -241,7 +241,9 @@ fn position_proves_the_cursor_only_if_it_is_later_in_every_region() {
         set_regions(&mut position, times);
         assert_eq!(is_beyond(&position, &chain), expected, "{times:?}");
     }
-    // A node of version 0.2.0 reports only the stable time.
+    // A chain of version 0.2.0 has only the stable time.
+    chain.regions.clear();
+    chain.through_ms = 200;
     for (through_ms, expected) in [(200, false), (201, true)] {
         let position = ReadLogReply {
             through_ms,
@@ -265,21 +267,4 @@ async fn write_that_is_logged_late_counts_at_its_own_time() {
     for (at_ms, rows) in [(time_ms - 1, 2), (time_ms, 3), (entry_ms - 1, 3)] {
         assert_eq!(restore(&archive, at_ms).await.unwrap().len(), rows);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn backup_of_version_0_2_0_waits_for_a_region_until_the_upgrade() {
-    let world = World::new();
-    world.model.conditions().is_old = true;
-    let _instance = world.start();
-    pass(60).await;
-    let since_ms = lose_region(&world);
-    pass(200).await;
-    let catalog = world.check().await;
-    assert!(catalog.newest_ms() == since_ms && missing(&catalog).is_empty());
-    world.model.conditions().is_old = false;
-    pass(45).await;
-    let catalog = world.check().await;
-    assert!(catalog.chains.len() == 1 && world.at_risk(&catalog) < 15);
-    assert_eq!(missing(&catalog)[0].since_ms, since_ms);
 }

@@ -54,26 +54,23 @@ async fn standby_takes_over_and_a_paused_writer_cannot_damage_the_chain() {
 
 #[tokio::test(start_paused = true)]
 async fn writer_in_a_region_that_is_cut_off_yields_to_a_standby() {
-    for is_old in [false, true] {
-        let mut world = World::new();
-        world.model.conditions().is_old = is_old;
-        let cut_off = world.start();
-        pass(45).await;
-        let now_ms = world.model.now_ms();
-        world.model.conditions().away_since_ms = Some(now_ms);
-        world.model.conditions().is_cut_off = true;
-        pass(60).await;
-        // Without a standby, the writer saves the changes of its own side.
-        assert_eq!(world.at_risk(&world.check().await) < 15, !is_old);
+    let mut world = World::new();
+    let cut_off = world.start();
+    pass(45).await;
+    let now_ms = world.model.now_ms();
+    world.model.conditions().away_since_ms = Some(now_ms);
+    world.model.conditions().is_cut_off = true;
+    pass(60).await;
+    // Without a standby, the writer saves the changes of its own side.
+    assert!(world.at_risk(&world.check().await) < 15);
 
-        world.model.conditions = Arc::default();
-        let standby = world.start();
-        pass(90).await;
-        let catalog = world.check().await;
-        assert!(standby.health.backup().is_writer && world.at_risk(&catalog) < 15);
-        assert!(standby.health.backup().missing.is_empty());
-        pass(120).await;
-        assert_eq!(world.check().await.term, catalog.term);
-        assert!(is_old || !cut_off.health.backup().is_writer);
-    }
+    world.model.conditions = Arc::default();
+    let standby = world.start();
+    pass(90).await;
+    let catalog = world.check().await;
+    assert!(standby.health.backup().is_writer && world.at_risk(&catalog) < 15);
+    assert!(standby.health.backup().missing.is_empty());
+    pass(120).await;
+    assert_eq!(world.check().await.term, catalog.term);
+    assert!(!cut_off.health.backup().is_writer);
 }

@@ -38,14 +38,13 @@ struct Times {
 }
 
 impl Times {
-    /// Returns `None` if the node's version does not report the times.
-    fn of(status: &StatusReply) -> Option<Times> {
-        Some(Times {
+    fn of(status: &StatusReply) -> Times {
+        Times {
             node: status.node.clone(),
             calendar_ms: status.calendar_time_ms,
-            lead_ms: status.time_lead_ms?,
+            lead_ms: status.time_lead_ms(),
             has_quorum: status.strong_available,
-        })
+        }
     }
 
     fn cluster_ms(&self) -> u64 {
@@ -106,15 +105,9 @@ impl Times {
 
 /// Chooses the node to use: preferably a node with a quorum, and among those the node that sees the largest jump.
 fn choose<T>(nodes: Vec<(T, StatusReply)>) -> Result<(T, Times), Failure> {
-    let nodes = nodes.into_iter();
-    let capable = nodes.filter_map(|(node, status)| Some((node, Times::of(&status)?)));
-    let best = capable.max_by_key(|(_, times)| (times.has_quorum, Reverse(times.lead_ms)));
-    best.ok_or_else(|| {
-        Failure::local(
-            "the responding nodes run Hansa 0.3.0 or older, which follows a jump of the clocks without a confirmation. Nothing was \
-             changed. Use --endpoint to name an upgraded node",
-        )
-    })
+    let nodes = nodes.into_iter().map(|(node, it)| (node, Times::of(&it)));
+    let best = nodes.max_by_key(|(_, times)| (times.has_quorum, Reverse(times.lead_ms)));
+    best.ok_or_else(|| Failure::local("no endpoint was given; specify one with --endpoint"))
 }
 
 pub(crate) async fn run(output: Output, args: &ConfirmTimeArgs) -> Result<Code, Failure> {
@@ -151,18 +144,18 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
     const DAY_MS: i64 = 86_400_000;
 
-    fn status(time_lead_ms: Option<i64>, strong_available: bool) -> StatusReply {
+    fn status(lead_ms: i64, strong_available: bool) -> StatusReply {
         StatusReply {
             node: "n1".to_owned(),
             calendar_time_ms: NOW_MS,
-            time_lead_ms,
+            time_lead_ms: Some(lead_ms),
             strong_available,
             ..StatusReply::default()
         }
     }
 
     fn times(lead_ms: i64) -> Times {
-        Times::of(&status(Some(lead_ms), true)).unwrap()
+        Times::of(&status(lead_ms, true))
     }
 
     #[test]
@@ -199,14 +192,11 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_node_with_a_quorum_is_chosen() {
+    fn a_node_with_a_quorum_is_chosen() {
         let nodes = vec![
-            ("old", status(None, true)),
-            ("connected", status(Some(-DAY_MS), true)),
-            ("cut off", status(Some(-2 * DAY_MS), false)),
+            ("connected", status(-DAY_MS, true)),
+            ("cut off", status(-2 * DAY_MS, false)),
         ];
         assert_eq!(choose(nodes).unwrap().0, "connected");
-        let failure = choose(vec![("old", status(None, true))]).unwrap_err();
-        assert!(failure.to_string().contains("upgraded node"), "{failure}");
     }
 }

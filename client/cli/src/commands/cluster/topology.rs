@@ -228,16 +228,15 @@ impl RunningTopology {
                     .collect(),
             };
             // Use the reported topology only if its hash equals the hash (`digest`) that the node computed for the topology it runs.
-            // The two can differ for a node of version 0.1.0, which reorders a keyspace's regions in its reply. That node would reject
-            // a topology file built from the reply.
+            // The two can differ if the topology has a setting that this command does not know.
             let names = its.described.names();
             if names.is_ok_and(|it| format!("{:032x}", it.digest()) == reply.digest) {
                 by_node.insert(node, its);
             } else {
                 unchecked.insert(
                     node,
-                    "the node did not report its complete topology; upgrade it to the same \
-                     version as this command"
+                    "the node's topology cannot be read completely; use the same version of \
+                     `hansa` as the node"
                         .to_owned(),
                 );
             }

@@ -19,7 +19,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use hansa_client::{Client, Consistency, Expect};
-use hansa_consistency::capability::Capability;
 use hansa_dynamodb::admin::{
     CATALOG_KEYSPACE, DEFAULT_KEYSPACE, REGIONAL_KEYSPACE, Settings, settings_key,
 };
@@ -130,7 +129,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<DynamodbCommand>) -> Result<Co
 }
 
 async fn init(reach: &ConnectionOptions, args: &InitArgs, output: Output) -> Result<Code, Failure> {
-    let (nodes, cluster) = ReachableNodes::find(reach).await?;
+    let (_, cluster) = ReachableNodes::find(reach).await?;
     check_regions(args, &cluster)?;
     if args.accept_aws_settings {
         note(
@@ -168,7 +167,7 @@ async fn init(reach: &ConnectionOptions, args: &InitArgs, output: Output) -> Res
     ];
     let code = ensure_strong_registers(reach, &keyspaces, args.replicas, output).await?;
     if args.default.is_some() || args.plain_index_keys || !args.aws_region.is_empty() {
-        let stored = store_settings(reach, &nodes, args).await;
+        let stored = store_settings(reach, args).await;
         stored.map_err(|it| Failure::Partly(Box::new(it)))?;
         output.remark("stored the settings for new tables and indexes");
     }
@@ -187,32 +186,8 @@ fn check_regions(args: &InitArgs, cluster: &ClusterInfo) -> Result<(), Failure> 
     }
 }
 
-/// Fails unless all nodes can read the settings with the AWS regions. A cluster switches its format permanently, so one
-/// node that writes it is enough.
-async fn check_format(nodes: &ReachableNodes) -> Result<(), Failure> {
-    let capability = Capability::AwsSettings;
-    for admin in nodes.all() {
-        // The status from the start of the command can be outdated, because a new cluster needs a moment to agree on its format.
-        if capability.is_in(admin.status().await?.stored_format) {
-            return Ok(());
-        }
-    }
-    Err(Failure::local(format!(
-        "--aws-region requires stored format {}, which the cluster does not write yet, so the settings were not changed; upgrade \
-         and start all nodes, remove any `format_max` setting, and try again",
-        capability.first_format()
-    )))
-}
-
 /// Changes the settings that are given, and keeps the others.
-async fn store_settings(
-    reach: &ConnectionOptions,
-    nodes: &ReachableNodes,
-    args: &InitArgs,
-) -> Result<(), Failure> {
-    if !args.aws_region.is_empty() {
-        check_format(nodes).await?;
-    }
+async fn store_settings(reach: &ConnectionOptions, args: &InitArgs) -> Result<(), Failure> {
     let change = |settings: &mut Settings| {
         settings.default_keyspace = args.default.clone().or(settings.default_keyspace.take());
         settings.plain_index_keys |= args.plain_index_keys;

@@ -37,7 +37,6 @@ use std::time::Duration;
 use hansa_client::admin::{
     CheckReply, HotKey, KeyspaceInfo, RecentLatencies, StatusReply, TopologyReply,
 };
-use hansa_consistency::capability::Capability;
 
 use self::advice::KeyspaceUsage;
 use self::args::{TuneArgs, TuneCommand, WhatIf};
@@ -82,8 +81,6 @@ struct ClusterMeasurements {
     late: BTreeMap<String, BTreeMap<String, Duration>>,
     /// The default level to assume, from `--what-if level=LEVEL`.
     level: Option<String>,
-    /// Whether any queried node writes a stored format whose tokens do not name nodes.
-    has_old_tokens: bool,
 }
 
 /// Queries all endpoints concurrently.
@@ -122,23 +119,10 @@ async fn look(reach: &ConnectionOptions) -> Result<ClusterMeasurements, Failure>
         }
     }
     // A node that is cut off would report all other nodes as down.
-    nodes.sort_by_key(|it| Reverse(it.0));
-    let mut check = CheckReply::default();
-    for (_, admin) in nodes {
-        check = match admin
-            .waiting_at_least(CHECK_WITHIN)
-            .check_with_details()
-            .await
-        {
-            // The node's version does not have this call.
-            Err(error) if error.reason() == "NOT_SERVED" => continue,
-            reply => reply?,
-        };
-        if check.placement.is_some() {
-            break;
-        }
+    if let Some((_, admin)) = nodes.into_iter().min_by_key(|it| Reverse(it.0)) {
+        let admin = admin.waiting_at_least(CHECK_WITHIN);
+        seen.complete(admin.check_with_details().await?);
     }
-    seen.complete(check);
     Ok(seen)
 }
 
@@ -193,8 +177,6 @@ pub(crate) async fn run(args: &TuneArgs, command: Option<&TuneCommand>) -> Resul
 impl ClusterMeasurements {
     fn add(&mut self, status: &StatusReply, topology: TopologyReply, samples: &Samples) {
         self.now.matrix.add(status);
-        let format = samples.count("hansa_format_written", &[]) as u64;
-        self.has_old_tokens |= !Capability::NodesInTokens.is_in(format);
         let known = self.regions.remove(&status.region).unwrap_or_default();
         let region = status.region.clone();
         self.regions.insert(region.clone(), known.and(samples));

@@ -214,3 +214,23 @@ fn rust_sdk_passes_the_conformance_suite() {
         }
     });
 }
+
+#[tokio::test]
+async fn rust_sdk_accepts_only_the_supported_node_versions() {
+    let text = fs::read_to_string(suite().join("handshakes.json")).unwrap();
+    for case in serde_json::from_str::<Vec<Json>>(&text).unwrap() {
+        let cluster = hansa_client::fake::Cluster::start(&["eu"]).unwrap();
+        cluster.set_version(case["version"].as_str().unwrap());
+        let builder = Client::builder().endpoint("eu", cluster.nodes[0].url());
+        let builder = builder.deadline(DEADLINE).connect_timeout(DEADLINE);
+        let client = builder.build().await.unwrap();
+        let outcome = client.put("profiles", "a", "v").await;
+        assert_eq!(case["accepted"], outcome.is_ok(), "{case}");
+        if let Err(error) = outcome {
+            let facts = (error.reason(), error.applied());
+            assert_eq!(facts, ("NOT_SERVED", Applied::No), "{case}");
+            assert!(error.message().contains("0.5.0"), "{error}");
+            assert!(cluster.seen().is_empty(), "{case}");
+        }
+    }
+}

@@ -185,9 +185,7 @@ pub(crate) async fn ensure_strong_registers(
     };
     commit(reach, waiting, output, |current| {
         let mut all = KeyspaceChange::default();
-        let allows = |it: Capability| it.is_in(current.stored_format);
-        let lacks_regional_default =
-            allows(Capability::RegionalKeyspaces) && !allows(Capability::RegionalDefault);
+        let lacks_regional_default = !Capability::RegionalDefault.is_in(current.stored_format);
         for (name, quorum, shards) in keyspaces {
             // The DynamoDB API names the level of each request, so it need not wait for the end of an upgrade.
             let needs_level = lacks_regional_default

@@ -53,9 +53,9 @@ impl WeakWrites {
                 Ok(barriers) if !barriers.is_empty() => {
                     return Ok(WeakWrites::of(&barriers, reply, absent));
                 }
-                Err(error) if error.reason() != "NOT_SERVED" => outcome = Err(error.into()),
-                // The node is too old, or the cluster has no `strong_only` keyspace.
-                _ => {}
+                // The cluster has no `strong_only` keyspace.
+                Ok(_) => {}
+                Err(error) => outcome = Err(error.into()),
             }
         }
         outcome
@@ -69,9 +69,7 @@ impl WeakWrites {
         absent: &[String],
     ) -> WeakWrites {
         let (is_repeated, switched) = (reply.changes.is_empty(), switched(reply));
-        let is_skipped = |it: &AwaitedNode| {
-            is_repeated && (it.reason == "NEEDS_UPGRADE" || absent.contains(&it.node))
-        };
+        let is_skipped = |it: &AwaitedNode| is_repeated && absent.contains(&it.node);
         let mut state = WeakWrites::unconfirmed(reply);
         for KeyspaceBarrier { keyspace, awaited } in barriers {
             if !is_repeated && !switched.contains(keyspace) {
@@ -97,7 +95,7 @@ impl WeakWrites {
         lines(self.unconfirmed.iter().map(|keyspace| {
             format!(
                 "note: keyspace {keyspace} may still receive eventual or session writes from before it became strong_only; to wait \
-                 for them, repeat this command with --wait while all nodes are running version 0.4.0 or later"
+                 for them, repeat this command with --wait while all nodes are running"
             )
         }))
     }
@@ -135,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_waits_for_every_node_and_a_repetition_skips_absent_and_old_nodes() {
+    fn a_switch_waits_for_every_node_and_a_repetition_skips_absent_nodes() {
         let node = |name: &str, reason: &str| AwaitedNode {
             node: name.to_owned(),
             reason: reason.to_owned(),
@@ -145,7 +143,7 @@ mod tests {
             keyspace: keyspace.to_owned(),
             awaited,
         };
-        let skipped = vec![node("gone", "UNREACHABLE"), node("old", "NEEDS_UPGRADE")];
+        let skipped = vec![node("gone", "UNREACHABLE")];
         let barriers = [
             barrier("users", skipped),
             barrier("locks", vec![node("slow", "SENDING_WRITES")]),
@@ -153,7 +151,7 @@ mod tests {
         let state = |changes: &[&str]| WeakWrites::of(&barriers, &reply(changes), &["gone".into()]);
 
         let switch = state(&["~ keyspaces.users.mixing: strong_wins -> strong_only"]);
-        assert_eq!(Vec::from_iter(switch.behind.keys()), ["gone", "old"]);
+        assert_eq!(Vec::from_iter(switch.behind.keys()), ["gone"]);
         assert_eq!(switch.notes(), "");
         let repeated = state(&[]);
         assert_eq!(Vec::from_iter(repeated.behind.keys()), ["slow"]);

@@ -45,14 +45,7 @@ async fn abandon(nodes: &ReachableNodes, keyspace: &KeyspaceInfo) -> Result<bool
     let Some(restore) = keyspace.restore.as_ref().filter(|it| it.finished_ms == 0) else {
         return Ok(false);
     };
-    let (name, mut failover) = (&keyspace.name, nodes.failover(&keyspace.name)?);
-    match failover
-        .run(|node| node.abandon_restore(name, restore))
-        .await?
-    {
-        Some(left) if left == *restore => Err(Failure::Node(format!(
-            "the restore of keyspace `{name}` was not abandoned, because the node is older than version 0.5.0; upgrade it first"
-        ))),
-        left => Ok(left.is_none()),
-    }
+    let mut failover = nodes.failover(&keyspace.name)?;
+    let left = failover.run(|node| node.abandon_restore(&keyspace.name, restore));
+    Ok(left.await?.is_none())
 }

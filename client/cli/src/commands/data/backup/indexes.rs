@@ -2,7 +2,7 @@
 //! in unique indexes.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hansa_backup::indexes::{
     Builds, CHECK_WAIT, SavedIndex, has_running_check, is_final_rejection, join_listings,
@@ -13,12 +13,14 @@ use hansa_client::{Admin, Error, ErrorKind, IndexSpec};
 use tokio::time::sleep;
 
 use super::files::Plan;
-use super::shift::RETRY_AFTER;
 use crate::connect::builder;
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::connect::options::ConnectionOptions;
 use crate::terminal::exit::Failure;
 use crate::terminal::progress::ProgressBar;
+
+/// The pause between two listings of the indexes.
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// The state of the indexes after a restore.
 #[derive(Default)]
@@ -40,7 +42,7 @@ async fn list(nodes: &ReachableNodes) -> Result<Vec<IndexInfo>, Error> {
             failure => failures.push(failure),
         }
     }
-    join_listings(failures, Error::reason)
+    join_listings(failures)
 }
 
 /// Whether the plan has this keyspace, or one of its parts.
@@ -195,13 +197,13 @@ async fn wait_until_ready(
     loop {
         let list = |node: Admin| async move { node.list_indexes().await };
         let replies = nodes.query(|_| true, list).await;
-        let listed = join_listings(replies.into_values(), Error::reason)?;
+        let listed = join_listings(replies.into_values())?;
         let is_checking = has_running_check(&listed, keyspaces) && began.elapsed() < CHECK_WAIT;
         if !builds.are_advancing(&listed, expected, Instant::now()) && !is_checking {
             return Ok(listed);
         }
         bar.show(0, 0, || "building and checking the indexes".to_owned());
-        sleep(RETRY_AFTER).await;
+        sleep(POLL_EVERY).await;
     }
 }
 

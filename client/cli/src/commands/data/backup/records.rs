@@ -5,16 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use hansa_backup::predecessor::{FIRST_CONFIGURATION, NOT_RECORDED, complete_ms, next_record};
 use hansa_backup::tables::CATALOG;
 use hansa_client::admin::{KeyspaceInfo, KeyspaceRestore, RestoreProgressRequest};
-use tokio::time::sleep;
 
 use super::files::{Manifest, Plan};
-use super::shift::{RETRY_AFTER, lacks_format};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::terminal::exit::{Failure, RESTORE};
 use crate::terminal::output::note;
-
-/// How often the start is tried, because the nodes may only just have switched to a new stored format.
-const FORMAT_ATTEMPTS: u32 = 5;
 
 /// The records of one restore.
 pub(super) struct Records {
@@ -37,7 +32,7 @@ impl Records {
         let mut incomplete = BTreeSet::new();
         for saved in &plan.keyspaces {
             let (name, target) = (&saved.name, cluster.keyspace(&saved.name)?);
-            if plan.cluster_id == cluster.id && !was_lost(manifest, target, nodes, cluster).await? {
+            if plan.cluster_id == cluster.id && !was_lost(manifest, target, nodes).await? {
                 continue;
             }
             replacements.insert(saved.whole().to_owned());
@@ -63,7 +58,7 @@ impl Records {
                 // The rows of an interrupted restore do not make its repetition a merge.
                 record.is_merge = match existing.filter(|it| it.finished_ms == 0) {
                     Some(interrupted) => interrupted.is_merge,
-                    None => is_in_use(name, nodes, cluster).await?,
+                    None => is_in_use(name, nodes).await?,
                 };
                 by_keyspace.insert(name.clone(), record);
             }
@@ -86,24 +81,14 @@ impl Records {
         nodes: &ReachableNodes,
         cluster: &ClusterInfo,
     ) -> Result<bool, Failure> {
-        let mut attempts = 0;
-        loop {
-            match self.store(nodes, false).await {
-                Err(Failure::Call(error, _)) if lacks_format(&error, cluster) => {}
-                Err(Failure::Call(error, _))
-                    if !cluster.silent.is_empty() && error.has_cause(FIRST_CONFIGURATION) =>
-                {
-                    note(format!("warning: {NOT_RECORDED}"));
-                    return Ok(false);
-                }
-                outcome => return outcome.map(|()| true),
-            }
-            attempts += 1;
-            if !cluster.is_upgraded() || attempts == FORMAT_ATTEMPTS {
+        match self.store(nodes, false).await {
+            Err(Failure::Call(error, _))
+                if !cluster.silent.is_empty() && error.has_cause(FIRST_CONFIGURATION) =>
+            {
                 note(format!("warning: {NOT_RECORDED}"));
-                return Ok(false);
+                Ok(false)
             }
-            sleep(RETRY_AFTER).await;
+            outcome => outcome.map(|()| true),
         }
     }
 
@@ -130,7 +115,6 @@ async fn was_lost(
     manifest: &Manifest,
     target: &KeyspaceInfo,
     nodes: &ReachableNodes,
-    cluster: &ClusterInfo,
 ) -> Result<bool, Failure> {
     let (plan, name) = (&manifest.plan, &target.name);
     if let (Some(saved), Some(current)) = (plan.keyspace_numbers.get(name), target.number) {
@@ -150,15 +134,11 @@ async fn was_lost(
     if name == CATALOG || !files.any(|(shard, note)| shard.keyspace == *name && note.rows > 0) {
         return Ok(false);
     }
-    Ok(!is_in_use(name, nodes, cluster).await?)
+    Ok(!is_in_use(name, nodes).await?)
 }
 
 /// Whether a keyspace has rows or tombstones.
-async fn is_in_use(
-    name: &str,
-    nodes: &ReachableNodes,
-    cluster: &ClusterInfo,
-) -> Result<bool, Failure> {
+async fn is_in_use(name: &str, nodes: &ReachableNodes) -> Result<bool, Failure> {
     let request = RestoreProgressRequest {
         keyspace: name.to_owned(),
         ..RestoreProgressRequest::default()
@@ -169,8 +149,6 @@ async fn is_in_use(
         .await
     {
         Ok(reply) => Ok(reply.is_in_use || !reply.record.is_empty()),
-        // Such a cluster could not store a record either.
-        Err(error) if lacks_format(&error, cluster) => Ok(true),
         Err(error) => Err(Failure::Call(error, RESTORE.to_owned())),
     }
 }

@@ -99,7 +99,7 @@ pub(super) async fn run(
     let records = Records::decide(&manifest, &plan, &nodes, &cluster).await?;
     indexes::check_keyspaces(&plan, &cluster, &records.replacements)?;
     let tables = SavedTables::read(&directory, &manifest.plan, &key);
-    tables.check_names(&records, &nodes, &cluster).await?;
+    tables.check_names(&records, &nodes).await?;
     let keys: BTreeSet<&str> = plan
         .keyspaces
         .iter()
@@ -110,7 +110,7 @@ pub(super) async fn run(
         copy_keys(reach, args, &plan, &keys, &nodes, &cluster).await?;
     }
     let newest_ms = newest.as_ref().and_then(NewestWrite::time_ms);
-    let shifts = shift::decide(newest, &plan, &nodes, &cluster).await?;
+    let shifts = shift::decide(newest, &plan, &nodes).await?;
     let is_recorded = records.begin(&nodes, &cluster).await?;
     let work = Arc::new(RestoreJob {
         nodes,

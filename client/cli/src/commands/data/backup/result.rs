@@ -43,7 +43,7 @@ pub(super) fn text(counts: &RestoreCounts) -> String {
         (counts.missing, "are missing"),
         (
             counts.unverified,
-            "were not verified, because their reads failed or the nodes are older than version 0.4.0",
+            "were not verified, because their reads failed",
         ),
     ] {
         if rows > 0 {

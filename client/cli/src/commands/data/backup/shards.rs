@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hansa_backup::counts::of_reply;
 use hansa_client::Applied;
 use hansa_client::admin::{MergePageRequest, RestoreCounts};
 use tokio::task::JoinSet;
@@ -111,6 +110,6 @@ pub(super) async fn merge(
         .run(|node| node.restore_page(request.clone()))
         .await;
     merged
-        .map(|it| of_reply(it.counts, it.rows))
+        .map(|it| it.counts.unwrap_or_default())
         .map_err(|error| Failure::Call(error, RESTORE.to_owned()))
 }

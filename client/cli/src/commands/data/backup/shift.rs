@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use hansa_backup::encryption::Key;
 use hansa_backup::page::newest_write_ms;
@@ -13,22 +12,10 @@ use hansa_client::admin::RestoreProgressRequest;
 use hansa_client::{Admin, Bytes, Error};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::limits::CLOCK_AHEAD_MAX_MS;
-use tokio::time::sleep;
 
 use super::files::{Plan, StoredPage};
 use crate::connect::nodes::{ClusterInfo, ReachableNodes};
 use crate::terminal::exit::{Failure, RESTORE};
-
-/// How long the nodes of a new cluster may take to agree on a stored format that can hold a shift.
-const SETTLES_WITHIN: Duration = Duration::from_secs(15);
-
-pub(super) const RETRY_AFTER: Duration = Duration::from_millis(250);
-
-/// Whether a call failed on all nodes because of the stored format. A new cluster does not agree on a format until all of its nodes have
-/// started, and answers `NOT_HERE` meanwhile.
-pub(super) fn lacks_format(error: &Error, cluster: &ClusterInfo) -> bool {
-    error.reason() == "NOT_SERVED" || (error.reason() == "NOT_HERE" && !cluster.silent.is_empty())
-}
 
 /// The shift in milliseconds of each keyspace that has one.
 pub(super) type Shifts = BTreeMap<String, u64>;
@@ -82,7 +69,6 @@ pub(super) async fn decide(
     newest: Option<NewestWrite<'_>>,
     plan: &Plan,
     nodes: &ReachableNodes,
-    cluster: &ClusterInfo,
 ) -> Result<Shifts, Failure> {
     let mut shifts = Shifts::new();
     let Some(newest) = newest else {
@@ -90,17 +76,6 @@ pub(super) async fn decide(
     };
     let newest_ms = newest.time_ms.map_err(Failure::local)?;
     let ahead_ms = ahead_ms(newest_ms, plan, nodes).await?;
-    // Earlier versions cannot store a shift.
-    if !cluster.is_upgraded() {
-        return match ahead_ms {
-            None => Ok(shifts),
-            Some(ahead_ms) => Err(Failure::local(format!(
-                "the backup is {ahead_ms} ms ahead of the time of cluster `{}`; nothing was restored. Upgrade all nodes to version 0.4.0 \
-                 or later, and run the command again",
-                cluster.id
-            ))),
-        };
-    }
     for keyspace in &plan.keyspaces {
         let request = RestoreProgressRequest {
             keyspace: keyspace.name.clone(),
@@ -108,8 +83,9 @@ pub(super) async fn decide(
             next: ahead_ms.map_or_else(Bytes::new, |it| it.to_be_bytes().to_vec().into()),
             backup_id: Some(plan.id),
         };
-        let record = exchange(nodes, cluster, &request).await?;
-        if let Some(bytes) = record.first_chunk() {
+        let mut failover = nodes.failover(&keyspace.name)?;
+        let reply = failover.run(|node| node.restore_progress(request.clone()));
+        if let Some(bytes) = reply.await.map_err(failed)?.record.first_chunk() {
             shifts.insert(keyspace.name.clone(), u64::from_be_bytes(*bytes));
         }
     }
@@ -129,31 +105,6 @@ async fn ahead_ms(
     let status = failover.run(Admin::status).await.map_err(failed)?;
     let ahead_ms = time_ms.saturating_sub(Hlc(status.server_hlc).ms());
     Ok((ahead_ms > CLOCK_AHEAD_MAX_MS).then_some(ahead_ms))
-}
-
-/// Returns the stored record, which is empty if there is none.
-async fn exchange(
-    nodes: &ReachableNodes,
-    cluster: &ClusterInfo,
-    request: &RestoreProgressRequest,
-) -> Result<Bytes, Failure> {
-    let (mut failover, began) = (nodes.failover(&request.keyspace)?, Instant::now());
-    loop {
-        let reply = failover.run(|node| node.restore_progress(request.clone()));
-        let error = match reply.await {
-            Ok(reply) => return Ok(reply.record),
-            Err(error) => error,
-        };
-        let is_too_early = lacks_format(&error, cluster);
-        if is_too_early && request.next.is_empty() {
-            // A cluster that does not write the format yet cannot have a record.
-            return Ok(Bytes::new());
-        }
-        if !is_too_early || began.elapsed() >= SETTLES_WITHIN {
-            return Err(failed(error));
-        }
-        sleep(RETRY_AFTER).await;
-    }
 }
 
 fn failed(error: Error) -> Failure {

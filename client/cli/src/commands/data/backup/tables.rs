@@ -70,15 +70,8 @@ impl SavedTables {
         &self,
         records: &Records,
         nodes: &ReachableNodes,
-        cluster: &ClusterInfo,
     ) -> Result<(), Failure> {
         if !records.has(CATALOG) || self.tables.is_empty() {
-            return Ok(());
-        }
-        if !cluster.is_upgraded() {
-            note(
-                "warning: nodes before version 0.4.0 let an existing DynamoDB table hide a restored one; check the items of each table",
-            );
             return Ok(());
         }
         let mut failover = nodes.failover(CATALOG)?;

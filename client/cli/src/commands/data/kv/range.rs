@@ -39,8 +39,7 @@ pub(crate) struct RangeArgs {
 impl RangeArgs {
     /// Adds the options to a call.
     ///
-    /// Except with `--count`, `--limit` only sets the page size, and the caller stops after enough rows. A listing that uses only
-    /// `--limit` therefore also works on older nodes, which do not support bounds, descending order or limits.
+    /// Except with `--count`, `--limit` only sets the page size, and the caller stops after enough rows.
     pub(super) fn apply<R: Paged>(
         &self,
         encoding: Encoding,

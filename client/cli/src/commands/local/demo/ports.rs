@@ -80,7 +80,7 @@ impl Ports {
         Ok(Ports { sites, ..self })
     }
 
-    /// Adds the ports of the DynamoDB API if all of them are free. Earlier versions did not need them, so the demo also runs without them.
+    /// Adds the ports of the DynamoDB API if all of them are free. The demo also runs without them.
     pub(crate) fn with_dynamodb(self) -> Ports {
         let is_free = |node| {
             self.base

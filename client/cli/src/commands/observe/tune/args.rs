@@ -101,9 +101,7 @@ pub(crate) enum TuneCommand {
     #[command(after_help = "\
 The default level applies to requests that do not specify a level. Without --yes, the command only shows how latency \
 would change. The new level takes effect immediately, survives restarts, and overrides the level in the topology. The \
-change requires a majority of the cluster's regions. If the cluster does not store its own configuration yet, for \
-example during an upgrade from stored format 1, the change requires a majority of the regions of the first keyspace \
-instead.
+change requires a majority of the cluster's regions.
 
 Examples:
   hansa tune apply profiles session

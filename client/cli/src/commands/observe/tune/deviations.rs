@@ -1,6 +1,6 @@
 //! The cases in which Hansa needs more than the core's availability rules require.
 //!
-//! Each case is a limit of the product or of an older stored format, which a prediction must include. When you remove a limit, delete its
+//! Each case is a limit of the product, which a prediction must include. When you remove a limit, delete its
 //! functions and their calls. The rule then applies alone.
 
 use super::feature::{Outcome, at_risk, unless};
@@ -13,16 +13,6 @@ fn is_stalled(shard: &ShardState<'_>, regions: &CountsByRegion<'_>) -> bool {
         .voters
         .iter()
         .any(|(region, it)| !it.has_majority() && regions.get(region).is_some_and(|it| it.up > 0))
-}
-
-/// Before stored format 5, a token does not name nodes. A session that has seen a region's newer writes then waits for a stalled shard,
-/// even if the shard has no write that the session needs.
-pub(super) fn session_waits_with_old_tokens(
-    shard: &ShardState<'_>,
-    regions: &CountsByRegion<'_>,
-    has_old_tokens: bool,
-) -> Option<Outcome> {
-    unless(!(has_old_tokens && is_stalled(shard, regions)))
 }
 
 /// A stream without `order_by_key` delivers no further changes from a region that has a stalled shard.

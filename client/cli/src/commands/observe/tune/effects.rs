@@ -221,8 +221,7 @@ impl<'a> Rehearsal<'a> {
                 at_risk(it.has_replica() && loses_writes(it))
             }),
             effect(Feature::SessionTokens, shards, |it| {
-                deviations::session_waits_with_old_tokens(it, &regions, self.seen.has_old_tokens)
-                    .or(at_risk(!it.hears_all_writers()))
+                at_risk(!it.hears_all_writers())
             }),
             effect(Feature::BoundedReads, shards, |it| {
                 it.outcome(Rule::BoundedRead, None)

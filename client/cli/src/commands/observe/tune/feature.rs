@@ -54,8 +54,7 @@ pub(crate) enum Feature {
     RegionalReads,
     RegionalWrites,
     Transactions,
-    /// Session and strong requests wait if their session has seen the last writes of a lost node. Before stored format 5, they also
-    /// wait after any newer write of that node's region
+    /// Session and strong requests wait if their session has seen the last writes of a lost node
     SessionTokens,
     /// Bounded reads fail once the outage is longer than their bound
     BoundedReads,
@@ -65,7 +64,7 @@ pub(crate) enum Feature {
     QuotaShares,
     /// Change streams, watches and consumers cannot read the keyspace, because a shard has no reachable replica in any region
     Streams,
-    /// Streams receive no further changes from a region that has lost some of its nodes. With one replica per region and stored format 5,
+    /// Streams receive no further changes from a region that has lost some of its nodes. With one replica per region,
     /// eventual consumers and streams with `order_by_key` continue
     StreamDelivery,
     /// Streams and consumers at level stable stop advancing

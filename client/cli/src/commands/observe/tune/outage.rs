@@ -25,13 +25,15 @@ pub(super) struct Outage {
 pub(super) type CountsByRegion<'a> = BTreeMap<&'a str, ReplicaCount>;
 
 impl Outage {
-    /// The nodes that do not respond or cannot vote now. Returns `None` if the node's version does not report the placement.
-    pub(super) fn current(check: &CheckReply) -> Option<Outage> {
-        let placement = check.placement.clone()?;
-        let works = |it: &NodeReport| match &it.status {
-            Some(status) => WORKING.contains(&it.state.as_str()) && status.disk_trouble.is_empty(),
-            // A node of an older version responds, but sends no report.
-            None => it.error == "NOT_SERVED",
+    /// The nodes that do not respond or cannot vote now.
+    pub(super) fn current(check: &CheckReply) -> Outage {
+        let placement = check.placement.clone().unwrap_or_default();
+        let works = |it: &NodeReport| {
+            let has_working_disk = it
+                .status
+                .as_ref()
+                .is_some_and(|it| it.disk_trouble.is_empty());
+            has_working_disk && WORKING.contains(&it.state.as_str())
         };
         let is_down = |node: &&PlacedNode| {
             check
@@ -43,7 +45,7 @@ impl Outage {
             .reports
             .iter()
             .filter(|it| it.status.as_ref().is_some_and(|it| it.drained));
-        Some(Outage {
+        Outage {
             drained: drained.map(|it| it.node.clone()).collect(),
             down: placement
                 .nodes
@@ -57,7 +59,7 @@ impl Outage {
                 .map(|it| (it.number, it.clone()))
                 .collect(),
             placement: Arc::new(placement),
-        })
+        }
     }
 
     /// Assumes the loss of a region, node or zone. `target` is a name, which may follow the word `region`, `node` or `zone`.

@@ -13,8 +13,7 @@ use crate::terminal::exit::Failure;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scenario {
     pub(super) matrix: RoundTripMatrix,
-    /// `None` if the nodes' version does not report the placement of the shards.
-    pub(super) outage: Option<Outage>,
+    pub(super) outage: Outage,
     /// The hypothetical regions.
     pub(super) added: Vec<String>,
 }
@@ -32,7 +31,7 @@ pub(super) struct Routes {
 }
 
 impl Scenario {
-    pub(super) fn new(matrix: RoundTripMatrix, outage: Option<Outage>) -> Scenario {
+    pub(super) fn new(matrix: RoundTripMatrix, outage: Outage) -> Scenario {
         let mut scenario = Scenario {
             matrix,
             outage,
@@ -45,15 +44,9 @@ impl Scenario {
     /// Assumes the loss of a region, zone or node.
     pub(super) fn lose(&mut self, target: &str) -> Result<(), Failure> {
         let region = target.strip_prefix("region ").unwrap_or(target).to_owned();
-        match &mut self.outage {
-            Some(outage) if !self.added.contains(&region) => outage.lose(target)?,
-            _ if self.matrix.regions.contains(&region) => self.matrix.lose(&region),
-            _ => {
-                return Err(Failure::local(format!(
-                    "cannot simulate the loss of `{target}`: the regions are {}, and a zone or node needs a cluster of version 0.3.0 or later",
-                    self.matrix.regions.join(", ")
-                )));
-            }
+        match self.added.contains(&region) {
+            true => self.matrix.lose(&region),
+            false => self.outage.lose(target)?,
         }
         self.disconnect_empty_regions();
         Ok(())
@@ -61,21 +54,12 @@ impl Scenario {
 
     /// Whether a region has a node that is neither down nor drained.
     pub(super) fn accepts_clients(&self, region: &String) -> bool {
-        let outage = self
-            .outage
-            .as_ref()
-            .filter(|_| !self.added.contains(region));
         self.matrix.between(region, region).is_some()
-            && outage.is_none_or(|it| it.accepts_clients(region))
+            && (self.added.contains(region) || self.outage.accepts_clients(region))
     }
 
     fn disconnect_empty_regions(&mut self) {
-        for (region, _) in self
-            .outage
-            .iter()
-            .flat_map(Outage::regions)
-            .filter(|it| it.1.up == 0)
-        {
+        for (region, _) in self.outage.regions().into_iter().filter(|it| it.1.up == 0) {
             self.matrix.lose(region);
         }
     }
@@ -113,11 +97,7 @@ impl Scenario {
         let mut voters = holders.clone();
         voters.retain(|it| !keyspace.read_only.contains(it));
         let passing = |regions: &[String], test: fn(&ReplicaCount) -> bool| -> Vec<String> {
-            let failing = self
-                .outage
-                .as_ref()
-                .map(|it| it.failing_regions(&keyspace.name, test))
-                .unwrap_or_default();
+            let failing = self.outage.failing_regions(&keyspace.name, test);
             regions
                 .iter()
                 .filter(|it| !failing.contains(it.as_str()))

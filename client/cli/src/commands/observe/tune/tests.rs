@@ -30,7 +30,7 @@ fn seen_with(change: fn(&mut PlacedNode)) -> ClusterMeasurements {
         replicas: 3,
         ..KeyspaceInfo::default()
     };
-    let metrics = "hansa_format_written 5\nhansa_operations_total{keyspace=\"k\",command=\"put\",outcome=\"ok\"} 10\nhansa_conflicts_total{keyspace=\"k\"} 9\n";
+    let metrics = "hansa_operations_total{keyspace=\"k\",command=\"put\",outcome=\"ok\"} 10\nhansa_conflicts_total{keyspace=\"k\"} 9\n";
     for (region, times) in REGIONS
         .into_iter()
         .zip([[0, 90, 150], [90, 0, 220], [150, 220, 0]])
@@ -103,7 +103,7 @@ fn seen_with_one_replica() -> ClusterMeasurements {
             voters: vec![first, first + 3, first + 6],
         }],
     };
-    let placement = &mut seen.then.outage.as_mut().unwrap().placement;
+    let placement = &mut seen.then.outage.placement;
     Arc::make_mut(placement).keyspaces[0].groups = (0..3).map(group).collect();
     seen
 }
@@ -138,7 +138,7 @@ fn features_of(seen: ClusterMeasurements, changes: &[&str], outcome: Outcome) ->
     let seen = &assuming(seen, changes);
     let rehearsal = Rehearsal {
         seen,
-        outage: seen.then.outage.as_ref().unwrap(),
+        outage: &seen.then.outage,
     };
     let effects = rehearsal
         .effects(&[&seen.topology.keyspaces[0]])
@@ -282,18 +282,9 @@ fn streams_stop_only_if_no_region_has_a_replica() {
 }
 
 #[test]
-fn lost_node_stops_sessions_only_before_format_5() {
-    for (metrics, outcome) in [
-        ("hansa_format_written 5", Outcome::AtRisk),
-        ("hansa_format_written 4", Outcome::Unavailable),
-        ("", Outcome::Unavailable),
-    ] {
-        let mut seen = seen_with_one_replica();
-        let topology = seen.topology.clone();
-        seen.add(&StatusReply::default(), topology, &Samples::parse(metrics));
-        let found = features_of(seen, &["lose n0"], outcome);
-        assert!(found.contains("session-tokens"), "{metrics}: {found}");
-    }
+fn lost_node_puts_sessions_at_risk() {
+    let found = features_of(seen_with_one_replica(), &["lose n0"], Outcome::AtRisk);
+    assert!(found.contains("session-tokens"), "{found}");
 }
 
 #[test]
@@ -360,7 +351,7 @@ fn rehearsal_includes_broken_links() {
 fn drained_nodes_vote_but_take_no_clients() {
     let drained = || {
         let mut seen = seen();
-        seen.then.outage.as_mut().unwrap().drained = (0..6).map(|it| format!("n{it}")).collect();
+        seen.then.outage.drained = (0..6).map(|it| format!("n{it}")).collect();
         seen
     };
     assert_eq!(ms(&drained(), Read(Strong)), "ap 150");

@@ -37,29 +37,23 @@ impl<'a> Verdict<'a> {
         if !args.check && !args.what_if.iter().any(|it| matches!(it, WhatIf::Lose(_))) {
             return Ok(None);
         }
-        let why = match (&seen.now.outage, &seen.then.outage) {
-            _ if !seen.then.added.is_empty() => {
-                "a hypothetical region has no nodes; remove `add-region`".to_owned()
-            }
+        let (now, outage) = (&seen.now.outage, &seen.then.outage);
+        let why = if !seen.then.added.is_empty() {
+            "a hypothetical region has no nodes; remove `add-region`".to_owned()
+        } else if let Some(name) = outage.unplaced(keyspaces) {
             // The topology and the placement come from separate replies, possibly from different nodes.
-            (Some(now), Some(outage)) => match outage.unplaced(keyspaces) {
-                Some(name) => format!(
-                    "the node does not report the placement of keyspace `{name}`, which may have just been created or dropped; try again"
-                ),
-                None => {
-                    return Ok(Some(Verdict {
-                        down: outage.down_names(),
-                        already_down: now.down_names(),
-                        notes: notes(now),
-                        effects: Rehearsal { seen, outage }.effects(keyspaces),
-                        args,
-                        keyspaces: keyspaces.len(),
-                    }));
-                }
-            },
-            _ => {
-                "the node does not report the placement of the shards; upgrade it to version 0.3.0 or later".to_owned()
-            }
+            format!(
+                "the node does not report the placement of keyspace `{name}`, which may have just been created or dropped; try again"
+            )
+        } else {
+            return Ok(Some(Verdict {
+                down: outage.down_names(),
+                already_down: now.down_names(),
+                notes: notes(now),
+                effects: Rehearsal { seen, outage }.effects(keyspaces),
+                args,
+                keyspaces: keyspaces.len(),
+            }));
         };
         let problem = format!("cannot determine what would stop: {why}");
         if args.check {

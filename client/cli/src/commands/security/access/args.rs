@@ -27,7 +27,7 @@ pub(crate) enum AccessCommand {
     Plan(ChangeArgs),
     /// Replace the users and roles with those in a file, and add its denied certificates
     #[command(after_help = "\
-Users that remain in the rules keep their tokens and keys. The file is rejected if it omits a user who has a token or key, \
+Users that remain in the rules keep their tokens and keys. The file is rejected if it omits a user that has a token or key, \
 unless --remove-user names that user. A file with a `version`, such as the output of `hansa access show`, can change only \
 that version of the rules.
 

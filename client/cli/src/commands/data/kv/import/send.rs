@@ -18,9 +18,9 @@ pub(super) enum Outcome {
     Failed(Error, Option<Unfinished>),
 }
 
-/// Whether later batches would get the same error: from an old node, for keys with different home regions, or from a user's rate limit.
+/// Whether later batches would get the same error: for keys with different home regions, or from a user's rate limit.
 pub(super) fn prevents_batches(error: &Error) -> bool {
-    matches!(error.reason(), "NOT_SERVED" | "RESIDENCY" | "RATE_LIMITED")
+    matches!(error.reason(), "RESIDENCY" | "RATE_LIMITED")
 }
 
 fn failed(error: Error) -> Outcome {
