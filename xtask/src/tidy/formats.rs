@@ -18,13 +18,14 @@ const EXEMPT: [&str; 5] = [
     "node/src/store/",
 ];
 
-/// Reports each format number outside [`EXEMPT`] and tests.
+/// Reports each format number outside [`EXEMPT`], the modules named `migration`, and tests.
 pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
     let what = "this code uses the number of a stored format: name a `Capability`, and call `allows` or `is_in`";
     let mut violations = Vec::new();
     for file in &sources.files {
         let is_in = |paths: &[&str]| paths.iter().any(|it| file.path.starts_with(*it));
-        if file.is_test || !is_in(&PRODUCT) || is_in(&EXEMPT) {
+        let migrates = file.path.split(['/', '.']).any(|it| it == "migration");
+        if file.is_test || migrates || !is_in(&PRODUCT) || is_in(&EXEMPT) {
             continue;
         }
         for item in items_of(file) {
@@ -39,14 +40,14 @@ pub(crate) fn check(sources: &Sources) -> Vec<Violation> {
     violations
 }
 
-/// Whether the tokens start with a constant such as `FORMAT_5`, or with a comparison such as `format >= 5`.
+/// Whether the tokens start with a constant such as `FORMAT_7`, or with a comparison such as `format >= 7`.
 fn starts_with_format_number(tokens: &[TokenTree]) -> bool {
     let [TokenTree::Ident(name), rest @ ..] = tokens else {
         return false;
     };
     let name = name.to_string();
     if let Some(suffix) = name.strip_prefix("FORMAT_") {
-        return suffix == "CONFIGURED" || suffix.parse::<u8>().is_ok();
+        return suffix.parse::<u8>().is_ok();
     }
     match rest {
         [TokenTree::Punct(sign), TokenTree::Literal(_), ..]

@@ -104,11 +104,12 @@ fn only_the_index_module_and_tests_write_rows_directly() {
 #[test]
 fn features_do_not_use_the_numbers_of_stored_formats() {
     let numbered =
-        "use hansa_consistency::configuration::FORMAT_5;\nfn f() -> bool { format >= 5 }\n";
-    let harmless = "fn f() -> bool { Capability::Zones.is_in(format) && tries < FORMAT_ATTEMPTS }\n\
-                    #[cfg(test)]\nmod tests { const OLD: u8 = FORMAT_4; }\n";
+        "use hansa_consistency::configuration::FORMAT_7;\nfn f() -> bool { format >= 7 }\n";
+    let harmless = "fn f() -> bool { Capability::RegionalDefault.is_in(format) && tries < FORMAT_ATTEMPTS }\n\
+                    #[cfg(test)]\nmod tests { const OLD: u8 = FORMAT_6; }\n";
     let mut violations = found(&[
         ("node/src/greeting.rs", numbered),
+        ("node/src/open/migration.rs", numbered),
         ("node/src/peers.rs", numbered),
         ("node/src/wire.rs", harmless),
     ]);

@@ -152,7 +152,7 @@ impl MutantsArgs {
         let mut trials: Vec<Trial> = named.filter_map(trial).collect();
         ensure!(
             !trials.is_empty(),
-            "no mutant name contains {only}; available mutants: {}",
+            "the models and the simulator test no mutant whose name contains {only}; all mutants: {}",
             names(&Candidate::all())
         );
         trials.retain(|it| !self.missing || it.engines.iter().any(|(_, seed)| seed.is_none()));
