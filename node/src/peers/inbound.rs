@@ -628,6 +628,7 @@ impl Peer for PeerService {
         let peer = check_hello(names, me, &hello);
         if let (Ok(peer), Ok(())) = (&peer, &identity)
             && hello.configuration.is_empty()
+            && names.takes_part(*peer)
         {
             // Record the peer's formats before the wait can end, so that a new cluster has its format when it starts to serve.
             self.greeting.heard(*peer, &hello);
