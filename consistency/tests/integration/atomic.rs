@@ -91,7 +91,7 @@ fn numbers(page: &str) -> Vec<i64> {
 
 /// Runs the steps. Fails with the first page that has a wrong sum.
 fn play(rules: Rules, steps: &[Step]) -> Result<(), String> {
-    let mut play = Play::new(rules);
+    let mut play = Play::with_rules(rules);
     play.run("cluster keep=1 page=160");
     for step in steps {
         for command in commands(step) {

@@ -71,7 +71,7 @@ struct Story {
 
 impl Story {
     fn new(rules: Rules) -> Story {
-        let mut play = Play::new(rules);
+        let mut play = Play::with_rules(rules);
         play.run("cluster deleted=1s");
         Story {
             play,

@@ -10,7 +10,6 @@ use hansa_consistency::limits::{
     CHANGES_READ_AHEAD_BYTES, CONFLICT_LOG_DROPPED_AT_ONCE, GAPS_MAX, REPAIR_LAG_MAX,
     SCAN_BYTES_MAX,
 };
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::BatchSizes;
@@ -50,7 +49,7 @@ fn increment(node: &str, session: u64) -> String {
 
 /// A cluster whose tables of request IDs hold one entry each. Sessions 1 to 4 have each added 1 to a counter at node `a`.
 fn with_evicted_request_ids() -> Play {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     lower(&mut play, |it| {
         it.caps.recent_answers = 1;
         it.caps.recent_sessions = 1;
@@ -96,7 +95,7 @@ fn a_full_table_of_request_ids_from_other_nodes_keeps_the_newest_request() {
 
 #[test]
 fn shares_of_all_quotas_are_redistributed_when_the_queue_of_changed_quotas_overflows() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     lower(&mut play, |it| it.caps.spread_queue = 1);
     // The scans after startup must have ended, or they would find the rows.
     play.run("tick 10s");
@@ -132,7 +131,7 @@ fn lose_writes(play: &mut Play, keys: std::ops::Range<usize>) {
 #[test]
 fn a_full_conflict_log_keeps_the_newest_conflicts_across_a_restart() {
     let small = |it: &mut BatchSizes| it.caps.conflict_log_bytes = 1000;
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     let count = 2 * CONFLICT_LOG_DROPPED_AT_ONCE;
     lose_writes(&mut play, 0..count);
     let all = play.run("conflicts a");
@@ -159,7 +158,7 @@ fn a_full_conflict_log_keeps_the_newest_conflicts_across_a_restart() {
 
 #[test]
 fn every_session_learns_of_its_lost_writes_when_the_list_of_gaps_overflows() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     run_all(&mut play, &["propose a first", "tick 2s"]);
     let losses = GAPS_MAX + 2;
     for loss in 0..losses {
@@ -185,7 +184,7 @@ fn every_session_learns_of_its_lost_writes_when_the_list_of_gaps_overflows() {
 
 #[test]
 fn a_scan_that_reaches_its_byte_limit_does_not_skip_rows_in_either_order() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     let sorts = ["0", "1", "2", "3", "4"];
     for sort in sorts {
         let put = format!("a put registers/k@{sort} v*{}", SCAN_BYTES_MAX / 2);
@@ -216,7 +215,7 @@ fn a_scan_that_reaches_its_byte_limit_does_not_skip_rows_in_either_order() {
 
 #[test]
 fn a_change_stream_that_exceeds_its_read_ahead_limit_does_not_skip_changes() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     run_all(
         &mut play,
         &[
@@ -243,7 +242,7 @@ fn compared_with_b(play: &Play, node: NodeId) -> usize {
 
 #[test]
 fn repair_postpones_a_comparison_until_a_lagging_replica_catches_up() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     run_all(
         &mut play,
         &["a put registers/lost v", "tick 2s", "lose b registers/lost"],
@@ -261,7 +260,7 @@ fn repair_postpones_a_comparison_until_a_lagging_replica_catches_up() {
 
 #[test]
 fn repair_of_identical_replicas_covers_every_shard_with_one_comparison_at_a_time() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     let shards = play.cluster.topology.shards().count();
     for key in 0..4 * shards {
         play.run(&format!("a put registers/k{key} v"));
@@ -276,7 +275,7 @@ fn repair_of_identical_replicas_covers_every_shard_with_one_comparison_at_a_time
 
 #[test]
 fn caps_on_followed_comparisons_only_postpone_a_comparison() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     lower(&mut play, |it| it.caps.followed_comparisons = 1);
     // The request of `a` arrives first, because its region is nearer.
     run_all(&mut play, &["repair a", "repair c", "tick 500ms"]);

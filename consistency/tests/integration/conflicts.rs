@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use hansa_consistency::mutants::Rules;
 use proptest::prelude::*;
 
 use crate::support::Play;
@@ -55,7 +54,7 @@ fn follows(over: &Over, later: &str, earlier: &str) -> bool {
 }
 
 fn play(steps: &[Step]) -> (Play, Over) {
-    let (mut play, mut over) = (Play::new(Rules::default()), Over::new());
+    let (mut play, mut over) = (Play::new(), Over::new());
     for (number, step) in steps.iter().enumerate() {
         match step {
             Step::Put(node, key) => {

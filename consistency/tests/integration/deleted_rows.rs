@@ -10,11 +10,10 @@ use hansa_consistency::index::{
     Criteria, FieldKind, Index, IndexField, IndexId, IndexList, IndexQuery, Source,
 };
 use hansa_consistency::key::{KeyRange, KeyspaceId, NodeId, Order, RegionId, Row};
-use hansa_consistency::mutants::Rules;
-use hansa_consistency::replica::{BatchSizes, Retention};
+use hansa_consistency::replica::BatchSizes;
 use hansa_consistency::request::{Answer, Command, Level, Reply, Request, Scan};
 
-use crate::support::cluster::{Cluster, topology};
+use crate::support::cluster::Cluster;
 
 const NODE: NodeId = NodeId(0);
 const REGISTERS: KeyspaceId = KeyspaceId(0);
@@ -37,8 +36,8 @@ struct Queue {
 }
 
 impl Queue {
-    fn new(rules: Rules, level: Level, order: Order) -> Queue {
-        let mut cluster = Cluster::keeping(Retention::default(), rules, topology(3, 1));
+    fn new(level: Level, order: Order) -> Queue {
+        let mut cluster = Cluster::new(3, 1);
         let mut sizes = BatchSizes::default();
         sizes.dead_run_rows = RUN_ROWS;
         (0..3).for_each(|node| cluster.resize(NodeId(node), sizes));
@@ -52,8 +51,8 @@ impl Queue {
     }
 
     /// A queue of expiring rows that is read through an index of their values.
-    fn indexed(rules: Rules, level: Level, order: Order) -> Queue {
-        let mut queue = Queue::new(rules, level, order);
+    fn indexed(level: Level, order: Order) -> Queue {
+        let mut queue = Queue::new(level, order);
         let index = Index {
             id: IndexId {
                 keyspace: LEASES,
@@ -179,7 +178,7 @@ fn all_scans() -> impl Iterator<Item = (Level, Order)> {
 #[test]
 fn the_head_of_a_queue_costs_the_same_after_any_number_of_deletes() {
     for (level, order) in all_scans() {
-        let mut queue = Queue::new(Rules::default(), level, order);
+        let mut queue = Queue::new(level, order);
         queue.put(0);
         let mut costly = 0;
         for number in 0..ROWS {
@@ -197,7 +196,7 @@ fn the_head_of_a_queue_costs_the_same_after_any_number_of_deletes() {
 #[test]
 fn expired_rows_are_skipped_like_deleted_rows() {
     for (level, order) in all_scans() {
-        let mut queue = Queue::new(Rules::default(), level, order);
+        let mut queue = Queue::new(level, order);
         queue.keyspace = LEASES;
         assert_skips_expired_rows(queue);
     }
@@ -213,70 +212,53 @@ fn assert_skips_expired_rows(mut queue: Queue) {
 #[test]
 fn an_index_query_skips_the_entries_of_expired_rows() {
     for (level, order) in all_scans() {
-        assert_skips_expired_rows(Queue::indexed(Rules::default(), level, order));
+        assert_skips_expired_rows(Queue::indexed(level, order));
     }
 }
 
 /// Writes an expired row again with the same value, which changes none of its entries.
-fn index_shows_renewed_row(rules: Rules, level: Level, order: Order) -> bool {
-    let mut queue = Queue::indexed(rules, level, order);
-    queue.with_expired_rows();
-    assert_eq!(queue.head().0, Some(queue.row(ROWS)));
-    queue.put(ROWS / 2);
-    queue.wait(1);
-    queue.head().0 == Some(queue.row(ROWS / 2))
-}
-
 #[test]
 fn an_index_query_shows_an_expired_row_that_is_renewed() {
     for (level, order) in all_scans() {
-        assert!(index_shows_renewed_row(Rules::default(), level, order));
+        let mut queue = Queue::indexed(level, order);
+        queue.with_expired_rows();
+        assert_eq!(queue.head().0, Some(queue.row(ROWS)));
+        queue.put(ROWS / 2);
+        queue.wait(1);
+        assert_eq!(queue.head().0, Some(queue.row(ROWS / 2)));
     }
-}
-
-fn shows_row_written_into_run(rules: Rules, level: Level, order: Order) -> bool {
-    let mut queue = Queue::new(rules, level, order);
-    queue.with_deleted_rows();
-    queue.put(ROWS / 2);
-    queue.wait(1);
-    let is_shown = queue.head().0 == Some(queue.row(ROWS / 2));
-    queue.delete(ROWS / 2);
-    queue.wait(1);
-    let scans = [queue.head(), queue.head()];
-    assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
-    assert!(scans[0].2.min(scans[1].2) <= RUN_ROWS);
-    is_shown
 }
 
 #[test]
 fn a_row_that_is_written_into_a_run_is_shown_and_the_rest_is_still_skipped() {
     for (level, order) in all_scans() {
-        assert!(shows_row_written_into_run(Rules::default(), level, order));
+        let mut queue = Queue::new(level, order);
+        queue.with_deleted_rows();
+        queue.put(ROWS / 2);
+        queue.wait(1);
+        assert_eq!(queue.head().0, Some(queue.row(ROWS / 2)));
+        queue.delete(ROWS / 2);
+        queue.wait(1);
+        let scans = [queue.head(), queue.head()];
+        assert!(scans.iter().all(|it| it.0 == Some(queue.row(ROWS))));
+        assert!(scans[0].2.min(scans[1].2) <= RUN_ROWS);
     }
-}
-
-/// Whether a scan that skips a run returns a token that covers its last delete. The live row is older than that delete.
-fn token_covers_run(rules: Rules, level: Level) -> bool {
-    let mut queue = Queue::new(rules, level, Order::Ascending);
-    let deleted = queue.with_deleted_rows().context.get(RegionId(0));
-    queue.head().1.context.get(RegionId(0)) >= deleted
 }
 
 #[test]
 fn the_token_of_a_scan_covers_the_deletes_that_it_skips() {
-    assert!(token_covers_run(Rules::default(), Level::Session));
-}
-
-fn absorbs_eventual_deletes(rules: Rules) -> bool {
-    let mut queue = Queue::new(rules, Level::Eventual, Order::Ascending);
-    queue.with_deleted_rows();
-    queue.run(Command::Get(queue.row(ROWS)), Level::Strong);
-    queue.wait(1);
-    queue.level = Level::Strong;
-    queue.head().1.receipt.absorbed
+    let mut queue = Queue::new(Level::Session, Order::Ascending);
+    // The live row is older than the last delete.
+    let deleted = queue.with_deleted_rows().context.get(RegionId(0));
+    assert!(queue.head().1.context.get(RegionId(0)) >= deleted);
 }
 
 #[test]
 fn a_strong_scan_absorbs_the_eventual_deletes_that_an_eventual_scan_skips() {
-    assert!(absorbs_eventual_deletes(Rules::default()));
+    let mut queue = Queue::new(Level::Eventual, Order::Ascending);
+    queue.with_deleted_rows();
+    queue.run(Command::Get(queue.row(ROWS)), Level::Strong);
+    queue.wait(1);
+    queue.level = Level::Strong;
+    assert!(queue.head().1.receipt.absorbed);
 }

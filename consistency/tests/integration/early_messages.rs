@@ -15,7 +15,6 @@ use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
 use hansa_consistency::message::Message;
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Path, Request};
 use hansa_consistency::version::ShardEpoch;
 
@@ -31,11 +30,7 @@ fn row(key: &str) -> Row {
 }
 
 fn cluster_of(regions: u8, replicas: u16) -> Cluster {
-    cluster_with(Rules::default(), regions, replicas)
-}
-
-fn cluster_with(rules: Rules, regions: u8, replicas: u16) -> Cluster {
-    let mut cluster = Cluster::new(rules, regions, replicas);
+    let mut cluster = Cluster::new(regions, replicas);
     cluster.sends_early = true;
     wait(&mut cluster, 3000);
     cluster
@@ -93,22 +88,17 @@ fn leaves_before_sync(cluster: &mut Cluster, kind: &str, expected: usize) -> boo
 }
 
 /// A cluster of five regions, in which node A is frozen and has a reserved ballot for the row.
-fn cluster_with_reserved_ballot(rules: Rules) -> Cluster {
-    let mut cluster = cluster_with(rules, 5, 1);
+fn cluster_with_reserved_ballot() -> Cluster {
+    let mut cluster = cluster_of(5, 1);
     put(&mut cluster, A, "key", Level::Strong);
     wait(&mut cluster, 1000);
     freeze(&mut cluster, A);
     cluster
 }
 
-fn proposal_precedes_absorbed_write(rules: Rules) -> bool {
-    let cluster = &mut cluster_with_reserved_ballot(rules);
-    put(cluster, A, "key", Level::Eventual);
-    leaves_before_sync(cluster, "accept", 4)
-}
-
-fn proposal_precedes_earlier_acceptance(rules: Rules) -> bool {
-    let cluster = &mut cluster_with_reserved_ballot(rules);
+#[test]
+fn a_proposal_waits_for_an_earlier_acceptance_of_its_row_to_sync() {
+    let cluster = &mut cluster_with_reserved_ballot();
     // The other regions choose a value while A's own acceptance stays unsynced. The messages are held and then released, which delivers
     // them without latency, so that A's clock does not pass its synced bound.
     watch(cluster, "accept");
@@ -118,20 +108,7 @@ fn proposal_precedes_earlier_acceptance(rules: Rules) -> bool {
     wait(cluster, 1);
     cluster.post.release(cluster.now);
     wait(cluster, 1);
-    leaves_before_sync(cluster, "accept", 4)
-}
-
-fn delegation_precedes_epoch(rules: Rules) -> bool {
-    let cluster = &mut cluster_with(rules, 3, 1);
-    freeze(cluster, A);
-    let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
-    cluster.feed(A, Event::AdoptEpoch { shard, epoch });
-    leaves_before_sync(cluster, "delegate", 1)
-}
-
-#[test]
-fn a_proposal_waits_for_an_earlier_acceptance_of_its_row_to_sync() {
-    assert!(!proposal_precedes_earlier_acceptance(Rules::default()));
+    assert!(!leaves_before_sync(cluster, "accept", 4));
 }
 
 #[test]
@@ -178,9 +155,12 @@ fn a_write_with_a_prepare_phase_waits_only_for_its_acceptances_and_its_log_entry
 
 #[test]
 fn a_proposal_waits_for_the_eventual_write_that_it_absorbs_to_sync() {
-    let cluster = &mut cluster_with_reserved_ballot(Rules::default());
+    let cluster = &mut cluster_with_reserved_ballot();
     assert!(leaves_before_sync(cluster, "accept", 4));
-    assert!(!proposal_precedes_absorbed_write(Rules::default()));
+
+    let cluster = &mut cluster_with_reserved_ballot();
+    put(cluster, A, "key", Level::Eventual);
+    assert!(!leaves_before_sync(cluster, "accept", 4));
 }
 
 #[test]
@@ -201,7 +181,11 @@ fn a_read_waits_only_for_writes_to_its_own_row() {
 
 #[test]
 fn a_delegation_waits_for_a_new_shard_epoch_to_sync() {
-    assert!(!delegation_precedes_epoch(Rules::default()));
+    let cluster = &mut cluster_of(3, 1);
+    freeze(cluster, A);
+    let (shard, epoch) = (row("key").shard(), ShardEpoch { n: 1, proposer: 0 });
+    cluster.feed(A, Event::AdoptEpoch { shard, epoch });
+    assert!(!leaves_before_sync(cluster, "delegate", 1));
 }
 
 #[test]

@@ -31,7 +31,7 @@ fn increment(
 
 /// Whether the token of an overflow in region a still covers the session's earlier write in region b.
 fn overflow_keeps_earlier_write(rules: Rules) -> bool {
-    let mut cluster = Cluster::new(rules, 3, 1);
+    let mut cluster = Cluster::with_rules(rules, 3, 1);
     let (a, b) = (NodeId(0), NodeId(1));
     increment(&mut cluster, a, i64::MAX, Context::new()).unwrap();
     let session = increment(&mut cluster, b, 1, Context::new())

@@ -7,7 +7,6 @@ use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{ClusterId, NodeId};
 use hansa_consistency::message::{Envelope, Message};
-use hansa_consistency::mutants::Rules;
 
 use crate::support::Play;
 
@@ -30,7 +29,7 @@ fn sent_by_member(play: &mut Play, event: Event) -> Vec<(NodeId, Envelope)> {
 
 #[test]
 fn removed_nodes_get_the_configuration_but_unknown_nodes_and_other_clusters_do_not() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     for line in [
         "cluster nodes=2",
         "found a1,b1",

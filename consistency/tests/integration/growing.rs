@@ -5,7 +5,6 @@ mod scaling {
     use std::time::Duration;
 
     use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
-    use hansa_consistency::mutants::Rules;
     use hansa_consistency::request::{Answer, Command, Level, Request};
 
     use crate::support::Play;
@@ -108,7 +107,7 @@ mod scaling {
     }
 
     fn grow_and_shrink(replicas: u16) {
-        let mut play = Play::new(Rules::default());
+        let mut play = Play::new();
         play.run("cluster nodes=5");
         play.run(&format!(
             "found {THREE} shards={SHARDS} replicas={replicas}"

@@ -4,7 +4,6 @@
 use std::ops::ControlFlow;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::replica::Standing;
 
@@ -15,7 +14,7 @@ const WRITES: usize = 600;
 /// A single node with one row that was written many times, and two readers of its change stream. The reader `first` starts before all
 /// writes, and the reader `recent` starts before the last ten.
 fn node_with_history(settings: &str) -> Play {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run(&format!("cluster regions=1 nodes=2 history=60m {settings}"));
     for command in [
         "found a1 keyspaces=1 shards=1",
@@ -87,7 +86,7 @@ fn a_history_at_its_size_limit_keeps_its_newest_changes_when_it_is_copied_to_a_n
 
 #[test]
 fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     // The rebalancing stalls in its first stage, `learning`, in which new replicas copy data, because the new node b2 never starts.
     for command in [
         "cluster regions=2 nodes=2 keep=1 history=60m history_bytes=2000",
@@ -119,7 +118,7 @@ fn a_new_replica_obeys_its_history_limit_while_rebalancing_is_stalled() {
 
 #[test]
 fn a_node_with_a_new_disk_votes_without_its_history_and_copies_it_after_a_restart() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     for command in [
         "cluster history=60m",
         "tick 2s",

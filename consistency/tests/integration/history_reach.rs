@@ -5,7 +5,6 @@
 use std::ops::ControlFlow;
 
 use hansa_consistency::key::NodeId;
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::port::{Family, Reader as _};
 
 use crate::support::Play;
@@ -18,7 +17,7 @@ fn reach_seconds(play: &Play) -> u64 {
 
 #[test]
 fn history_reach_covers_only_retained_changes_and_survives_a_restart() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("cluster history=60m history_bytes=400");
     play.run("tick 60s");
     // The history of a new cluster starts at its first startup, so the reach is about 60 s although the age limit is 60 minutes.
@@ -40,7 +39,7 @@ fn history_reach_covers_only_retained_changes_and_survives_a_restart() {
 
 #[test]
 fn history_reach_follows_the_shard_with_the_shortest_history() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("cluster history=60m keep=1");
     play.run("tick 60s");
     // Node `a` misses more writes to one keyspace than the logs retain. It copies that keyspace's rows instead of the log entries, so its
@@ -59,7 +58,7 @@ fn history_reach_follows_the_shard_with_the_shortest_history() {
 #[test]
 fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
     const LIMIT: usize = 40_000;
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run(&format!("cluster history=60m history_bytes={LIMIT}"));
     play.run("tick 2s");
     let mut percentages = Vec::new();
@@ -91,7 +90,7 @@ fn a_full_history_stays_close_to_its_size_limit_across_logs_and_restarts() {
 
 #[test]
 fn history_size_limit_counts_large_entries_from_before_a_restart() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("cluster history=60m history_bytes=160000");
     play.run("changes a registers reader");
     // Each value is too small to close a segment before the next restart.

@@ -8,7 +8,6 @@ use hansa_consistency::changes::{self, Cursor, Filter};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row, ShardId};
 use hansa_consistency::limits::SIBLINGS_BYTES_MAX;
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::ChangeLevel;
 use hansa_consistency::request::{Answer, Command, Found, Level, Request, Scan};
 
@@ -58,7 +57,7 @@ fn assert_looks_empty(play: &mut Play, shard: ShardId) {
 
 #[test]
 fn internal_rows_are_hidden_registers_in_every_type_of_keyspace() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("cluster history=60m");
     play.run("tick 2s");
     let shards: Vec<ShardId> = play.cluster.topology.shards().collect();

@@ -1,7 +1,5 @@
 //! A region is isolated for up to three days of virtual time. The data that each side retains for the other stays bounded.
 
-use hansa_consistency::mutants::Rules;
-
 use crate::support::{Play, is_full_size};
 
 const HOURS: u32 = 72;
@@ -22,7 +20,7 @@ fn stored(play: &mut Play, node: &str) -> [usize; 2] {
 
 #[test]
 fn disks_stay_small_while_a_region_is_away_for_a_long_time() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run(&format!("cluster bytes={LOG_BYTES}"));
     play.run("isolate c");
     assert!(

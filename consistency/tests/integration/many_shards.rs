@@ -17,7 +17,7 @@ const LEAVER: NodeId = NodeId(4);
 
 /// A cluster of the nodes `a1`, `b1` and `c1`, with two strong writes in every shard of `registers`.
 fn written_cluster(rules: Rules) -> Play {
-    let mut play = Play::new(rules);
+    let mut play = Play::with_rules(rules);
     play.run("cluster nodes=2");
     play.run(&format!("found a1,b1,c1 shards={SHARDS} keyspaces=2"));
     for shard in 0..SHARDS {

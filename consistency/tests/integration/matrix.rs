@@ -5,14 +5,13 @@
 //!
 //! In the comment of each test, "Promised" introduces the guarantee, and "Permitted" introduces the anomaly that the test demonstrates.
 
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Level, Reason};
 
 use crate::support::Play;
 
 /// Runs each command, and checks that its output contains all expected parts.
 fn play(story: &[(&str, &str)]) {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     for (at, (command, wanted)) in story.iter().enumerate() {
         let shown = play.run(command);
         for part in wanted.split(" & ") {

@@ -37,13 +37,13 @@ fn start_and_read(cluster: &mut Cluster, node: NodeId) {
 }
 
 /// Starts three regions, with one node `delay` after the others. Returns the levels at which any node has rejected any node's cursor.
-fn rejected_levels(rules: Rules, nodes_per_region: u16, delay: Duration) -> BTreeSet<ChangeLevel> {
+fn rejected_levels(nodes_per_region: u16, delay: Duration) -> BTreeSet<ChangeLevel> {
     let topology = topology(3, nodes_per_region);
     let retention = Retention {
         history: Duration::from_secs(60),
         ..Retention::default()
     };
-    let mut cluster = Cluster::unstarted(retention, rules, topology);
+    let mut cluster = Cluster::unstarted(retention, Rules::default(), topology);
     let (late_start, mut rejected) = (cluster.now + delay, BTreeSet::new());
     (1..3 * nodes_per_region).for_each(|it| start_and_read(&mut cluster, NodeId(it)));
     while cluster.now < late_start + Duration::from_secs(5) {
@@ -65,14 +65,12 @@ fn rejected_levels(rules: Rules, nodes_per_region: u16, delay: Duration) -> BTre
     rejected
 }
 
-fn rejected_levels_of_all_startups(rules: Rules) -> BTreeSet<ChangeLevel> {
-    let startups = [1, 3].map(|nodes| [0, 500, 1200, 3000].map(|ms| (nodes, ms)));
-    let rejected = |(nodes, ms)| rejected_levels(rules, nodes, Duration::from_millis(ms));
-    startups.into_iter().flatten().flat_map(rejected).collect()
-}
-
 #[test]
 fn no_cursor_is_older_than_the_cluster() {
-    let rejected = rejected_levels_of_all_startups(Rules::default());
-    assert_eq!(rejected, BTreeSet::new());
+    for nodes in [1, 3] {
+        for ms in [0, 500, 1200, 3000] {
+            let rejected = rejected_levels(nodes, Duration::from_millis(ms));
+            assert_eq!(rejected, BTreeSet::new(), "{nodes} nodes, {ms} ms");
+        }
+    }
 }

@@ -39,8 +39,8 @@ fn row() -> Row {
     Row::new(KeyspaceId(0), 1, b"k", b"", None).unwrap()
 }
 
-fn cluster(rules: Rules, options: &str) -> Play {
-    let mut play = Play::new(rules);
+fn cluster(options: &str) -> Play {
+    let mut play = Play::new();
     play.run(&format!("cluster keyspaces=1 {options}"));
     play
 }
@@ -134,7 +134,7 @@ fn value_bytes(message: &Message) -> usize {
 /// The bytes that all nodes together send and store for one put, on average. Three regions take turns to write.
 fn cost_of_a_put(options: &str, writers: [NodeId; 3], remembered: u64) -> (usize, usize) {
     const PUTS: u64 = 12;
-    let (mut play, mut links) = (cluster(Rules::default(), options), Links::default());
+    let (mut play, mut links) = (cluster(options), Links::default());
     put_all(&mut play, A, 1..remembered + 1);
     let stored = |play: &Play| -> usize {
         let machines = play.cluster.machines.values();
@@ -180,25 +180,18 @@ fn restart(play: &mut Play, node: &str, loses_disk: bool) {
     play.run("tick 15s");
 }
 
-/// Whether retried puts get the same answers as the original puts, after every node has restarted.
-fn retries_are_recognized_after_restarts(rules: Rules, options: &str, loses_disks: bool) -> bool {
-    let mut play = cluster(rules, options);
-    let mut first = put_all(&mut play, A, 1..41);
-    first.extend(put_all(&mut play, C, 41..43));
-    assert!(first.iter().all(Option::is_some));
-    play.run("tick 2s");
-    for node in ["a", "b", "c"] {
-        restart(&mut play, node, loses_disks);
-    }
-    put_all(&mut play, C, 1..43) == first
-}
-
 #[test]
 fn request_ids_survive_restarts_and_the_loss_of_every_disk_in_turn() {
     for (options, loses_disks) in [("", false), ("page=200", true), ("page=100000", true)] {
-        let rules = Rules::default();
-        let are_recognized = retries_are_recognized_after_restarts(rules, options, loses_disks);
-        assert!(are_recognized, "{options}");
+        let mut play = cluster(options);
+        let mut first = put_all(&mut play, A, 1..41);
+        first.extend(put_all(&mut play, C, 41..43));
+        assert!(first.iter().all(Option::is_some));
+        play.run("tick 2s");
+        for node in ["a", "b", "c"] {
+            restart(&mut play, node, loses_disks);
+        }
+        assert_eq!(put_all(&mut play, C, 1..43), first, "{options}");
     }
 }
 
@@ -212,7 +205,7 @@ fn is_stored_inline(play: &Play) -> bool {
 /// Stored formats 1 and 2 kept a table of any size inline.
 #[test]
 fn a_large_inline_table_of_request_ids_is_read_and_then_stored_in_pages() {
-    let mut play = cluster(Rules::default(), "");
+    let mut play = cluster("");
     let mut sizes = BatchSizes::default();
     sizes.request_ids_per_page = DEDUP_SESSIONS_MAX;
     for node in [A, B, C] {
@@ -231,7 +224,7 @@ fn a_large_inline_table_of_request_ids_is_read_and_then_stored_in_pages() {
 
 #[test]
 fn tombstone_collection_deletes_the_pages_of_request_ids() {
-    let mut play = cluster(Rules::default(), "deleted=1s");
+    let mut play = cluster("deleted=1s");
     put_all(&mut play, A, 1..21);
     play.run("a delete registers/k level=strong");
     play.run("tick 30s");
@@ -243,8 +236,8 @@ fn tombstone_collection_deletes_the_pages_of_request_ids() {
 }
 
 /// A cluster whose register is one write away from the maximum *strong version*, its 32-bit count of strong writes.
-fn at_last_version(rules: Rules) -> Play {
-    let mut play = cluster(rules, "deleted=1s");
+fn at_last_version() -> Play {
+    let mut play = cluster("deleted=1s");
     put(&mut play, A, 1).unwrap();
     play.run("tick 2s");
     let key = layout::slot(&row(), layout::ACCEPTED);
@@ -264,8 +257,8 @@ fn at_last_version(rules: Rules) -> Play {
     play
 }
 
-/// Whether a strong write still replaces a value that has the maximum strong version and a timestamp ahead of the writer's clock.
-fn replaces_a_later_timestamp(rules: Rules) -> bool {
+#[test]
+fn a_strong_write_replaces_a_value_with_the_last_strong_version_and_a_later_timestamp() {
     let mut value = StrongValue::default();
     let stamp = Stamp {
         strong_version: u32::MAX,
@@ -279,7 +272,7 @@ fn replaces_a_later_timestamp(rules: Rules) -> bool {
         value_type: ValueType::Register,
         floor: Watermark::default(),
         dedup_sessions: 1,
-        rules,
+        rules: Rules::default(),
     };
     let operation = Operation::new(Action::Put("new".into()));
     let batch = Batch {
@@ -290,13 +283,12 @@ fn replaces_a_later_timestamp(rules: Rules) -> bool {
         eventual: None,
     };
     value.apply_batch(&batch, 0, place);
-    value.meets(&Expect::Value("new".into()), place.hlc)
+    assert!(value.meets(&Expect::Value("new".into()), place.hlc));
 }
 
 #[test]
 fn a_register_stays_writable_and_restorable_after_its_last_strong_version() {
-    assert!(replaces_a_later_timestamp(Rules::default()));
-    let mut play = at_last_version(Rules::default());
+    let mut play = at_last_version();
     let etags = [(A, 2), (B, 3), (C, 4)].map(|(node, n)| put(&mut play, node, n).unwrap());
     let fences = etags.each_ref().map(|answer| match answer {
         Answer::Written { etag, .. } => fence_of(etag).unwrap(),

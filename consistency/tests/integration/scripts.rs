@@ -79,7 +79,7 @@ fn played(script: &str) -> String {
 }
 
 fn played_under(rules: Rules, script: &str) -> String {
-    let mut play = Play::new(rules);
+    let mut play = Play::with_rules(rules);
     let mut now = String::new();
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("> ") {

@@ -35,8 +35,8 @@ fn row(key: &str) -> Row {
     Row::new(REGISTERS, 1, key.as_bytes(), b"", None).unwrap()
 }
 
-fn start(rules: Rules) -> Play {
-    let mut play = Play::new(rules);
+fn start() -> Play {
+    let mut play = Play::new();
     play.run("cluster history=60m");
     play.run("tick 2s");
     play
@@ -170,23 +170,9 @@ fn is_whole(archive: &[LoggedChange], time: Hlc) -> bool {
     from == to
 }
 
-/// Restores every time from every prefix of an archive, and returns whether a restore was partial without saying so.
-fn splits_silently(rules: Rules) -> bool {
-    let mut play = start(rules);
-    commit_four(&mut play);
-    let archive = archive(&play);
-    assert_eq!(count(&archive, Hlc::ZERO, Hlc(u64::MAX)).partial, 0);
-    let times: BTreeSet<Hlc> = archive.iter().map(|it| it.logged).collect();
-    (1..=archive.len()).map(|end| &archive[..end]).any(|saved| {
-        times
-            .iter()
-            .any(|time| !is_whole(saved, *time) && count(saved, Hlc::ZERO, *time).partial == 0)
-    })
-}
-
 #[test]
 fn streams_deliver_each_write_once_and_in_order_with_its_transaction() {
-    let mut play = start(Rules::default());
+    let mut play = start();
     let mut ids = commit_four(&mut play);
     let archive = archive(&play);
     let entries = |value: u8, is_tagged: bool| {
@@ -242,7 +228,7 @@ fn streams_deliver_each_write_once_and_in_order_with_its_transaction() {
 
 #[test]
 fn records_stay_out_of_the_expiry_index() {
-    let mut play = start(Rules::default());
+    let mut play = start();
     commit_four(&mut play);
     let resolved = resolved(&play, NODES[0], ChangeLevel::Eventual);
     let ends = Ends::find(&play.cluster.machines[&NODES[0]].disk, &resolved).unwrap();
@@ -251,8 +237,7 @@ fn records_stay_out_of_the_expiry_index() {
 
 #[test]
 fn counter_counts_distinct_rows_of_the_transactions_in_its_period() {
-    let rules = Rules::default();
-    let mut play = start(rules);
+    let mut play = start();
     let ids = commit_four(&mut play);
     let mut archive = archive(&play);
     archive.retain(|it| it.row.partition == KEYS[0]);
@@ -265,7 +250,18 @@ fn counter_counts_distinct_rows_of_the_transactions_in_its_period() {
     assert_eq!((tag.id, tag.rows, found), (ids[1], 2, 1));
 }
 
+/// Restores every time from every prefix of an archive.
 #[test]
 fn replay_is_whole_or_reports_a_partial_transaction() {
-    assert!(!splits_silently(Rules::default()));
+    let mut play = start();
+    commit_four(&mut play);
+    let archive = archive(&play);
+    assert_eq!(count(&archive, Hlc::ZERO, Hlc(u64::MAX)).partial, 0);
+    let times: BTreeSet<Hlc> = archive.iter().map(|it| it.logged).collect();
+    let splits_silently = (1..=archive.len()).map(|end| &archive[..end]).any(|saved| {
+        times
+            .iter()
+            .any(|time| !is_whole(saved, *time) && count(saved, Hlc::ZERO, *time).partial == 0)
+    });
+    assert!(!splits_silently);
 }

@@ -71,7 +71,7 @@ fn a_strong_value_uses_the_new_encoding_only_while_it_has_locks() {
             .filter(|it| Decoder::new(it).number("version").unwrap() > u64::from(u32::MAX))
             .count()
     };
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("a transact : put registers/x 1");
     assert_eq!(
         new_encodings(&play),
@@ -84,7 +84,7 @@ fn a_strong_value_uses_the_new_encoding_only_while_it_has_locks() {
 
 #[test]
 fn every_region_gets_a_fifth_of_the_commits_with_etag_conditions() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     let cluster = &mut play.cluster;
     let rows = ["registers/x", "locks/y"].map(|it| words::row(it, None).unwrap());
     let start = |cluster: &mut Cluster, node, etags: Vec<Bytes>| {
@@ -130,7 +130,7 @@ fn every_region_gets_a_fifth_of_the_commits_on_the_same_rows() {
     let transfer = |node: &str| {
         format!("{node} transact : add registers/x 1 : add locks/y -1 within=20s &{node}")
     };
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     let mut commits = BTreeMap::from([("a", 0), ("b", 0), ("c", 0)]);
     for node in commits.keys() {
         play.run(&transfer(node));
@@ -171,7 +171,7 @@ fn snapshots_of_many_rows_finish_while_all_regions_write_them() {
         .map(|it| format!(" : get registers/k{it}"))
         .collect();
     let snapshot = format!("c transact{gets} within=4s &snapshot");
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     for (number, node) in ["a", "b", "c"].into_iter().enumerate() {
         play.run(&transfer(node, number));
     }
@@ -241,7 +241,7 @@ fn write_records(play: &mut Play, count: u64) -> Hlc {
 fn a_shard_collects_two_thousand_records_a_second() {
     // The collection outlasts its leader's turn, so the next leader must not disturb it.
     const RECORDS: u64 = 8000;
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     write_records(&mut play, RECORDS);
     play.run("isolate c");
     play.run("tick 4s");
@@ -264,9 +264,10 @@ fn a_shard_collects_two_thousand_records_a_second() {
     );
 }
 
-/// Repeats the write of a collected record at the voter that missed it, and returns the error.
-fn repeat_collected_write(rules: Rules) -> Option<Reason> {
-    let mut play = Play::new(rules);
+/// Repeats the write of a collected record at the voter that missed it.
+#[test]
+fn a_voter_that_missed_a_collected_record_does_not_apply_its_request_again() {
+    let mut play = Play::new();
     let issued = write_records(&mut play, 1);
     play.run("tick 10s");
     assert_eq!(play.run("slots"), "a=0, b=0, c=0");
@@ -276,20 +277,15 @@ fn repeat_collected_write(rules: Rules) -> Option<Reason> {
     let (end, id) = (request.deadline, play.cluster.ask(NodeId(0), request));
     play.cluster.run_until_answered(id, end);
     let (_, result) = play.cluster.outcomes.remove(&id).unwrap();
-    result.err().map(|it| it.reason)
-}
-
-#[test]
-fn a_voter_that_missed_a_collected_record_does_not_apply_its_request_again() {
     assert_eq!(
-        repeat_collected_write(Rules::default()),
+        result.err().map(|it| it.reason),
         Some(Reason::UnknownOutcome)
     );
 }
 
 #[test]
 fn many_empty_slots_are_collected_and_other_slots_stay() {
-    let mut play = Play::new(Rules::default());
+    let mut play = Play::new();
     play.run("cluster deleted=2s keyspaces=1");
     for key in 0..1000 {
         let expected = if key % 10 == 0 {
@@ -313,7 +309,7 @@ fn many_empty_slots_are_collected_and_other_slots_stay() {
 
 /// Delays a prepare until recovery has aborted its attempt and the row has evicted the inspection's request ID. Returns the final rows.
 fn rows_after_an_evicted_inspection(rules: Rules) -> String {
-    let mut play = Play::new(rules);
+    let mut play = Play::with_rules(rules);
     let mut sizes = BatchSizes::default();
     sizes.caps.strong_sessions = 1;
     for node in 0..3 {

@@ -53,20 +53,20 @@ fn stable(cluster: &Cluster) -> Option<Resolved> {
     resolved.ok().filter(|it| !it.times.is_empty())
 }
 
-fn without_absent_node(rules: Rules) -> Cluster {
+fn without_absent_node() -> Cluster {
     let retention = Retention {
         history: Duration::from_secs(600),
         ..Retention::default()
     };
-    let mut cluster = Cluster::unstarted(retention, rules, topology(3, 1));
+    let mut cluster = Cluster::unstarted(retention, Rules::default(), topology(3, 1));
     cluster.start(READER);
     cluster.start(NodeId(1));
     cluster
 }
 
 /// The reader has restarted while a region is down, so its first stable timestamp is as old as the outage.
-fn after_restart(rules: Rules) -> Cluster {
-    let mut cluster = without_absent_node(rules);
+fn after_restart() -> Cluster {
+    let mut cluster = without_absent_node();
     cluster.start(ABSENT);
     run_for(&mut cluster, 5);
     put(&mut cluster, OLD);
@@ -111,12 +111,8 @@ fn faults(mut cluster: Cluster) -> BTreeSet<Fault> {
     cursors.iter().filter_map(fault).collect()
 }
 
-fn faults_of_both_outages(rules: Rules) -> BTreeSet<Fault> {
-    let clusters = [without_absent_node(rules), after_restart(rules)];
-    clusters.into_iter().flat_map(faults).collect()
-}
-
 #[test]
 fn a_stream_that_has_waited_starts_just_before_its_request() {
-    assert_eq!(faults_of_both_outages(Rules::default()), BTreeSet::new());
+    assert_eq!(faults(without_absent_node()), BTreeSet::new());
+    assert_eq!(faults(after_restart()), BTreeSet::new());
 }

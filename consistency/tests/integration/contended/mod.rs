@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use hansa_consistency::effect::Note;
 use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Path, Reply, Request};
 
 use super::support::Random;
@@ -95,7 +94,7 @@ impl Load {
         let each = 0..u16::from(regions);
         let clients = each.flat_map(|region| (0..clients).map(move |n| client(region, n)));
         Load {
-            cluster: Cluster::new(Rules::default(), regions, nodes),
+            cluster: Cluster::new(regions, nodes),
             clients: clients.collect(),
             bytes,
             keys: Keys::One,

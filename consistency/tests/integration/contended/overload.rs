@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hansa_consistency::key::Row;
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Request};
 
 use super::{Load, REGISTERS, THREE_OF_THREE};
@@ -12,9 +11,9 @@ use crate::support::cluster::Cluster;
 use crate::support::post::Overload;
 
 /// The number of writes that fail while a client at each node keeps writing the same key.
-fn failed_writes(rules: Rules, overload: Overload) -> usize {
+fn failed_writes(overload: Overload) -> usize {
     let mut load = Load::new(THREE_OF_THREE, 3, 9);
-    load.cluster = Cluster::new(rules, 3, 3);
+    load.cluster = Cluster::new(3, 3);
     load.cluster.post.overload = Some(overload);
     load.run(Duration::from_secs(3), |_| false);
     load.run(Duration::from_secs(15), |_| true);
@@ -22,8 +21,8 @@ fn failed_writes(rules: Rules, overload: Overload) -> usize {
 }
 
 /// A cluster in which node c3 has crashed after it committed a transaction. All other nodes hold the intents.
-fn abandoned_transaction(rules: Rules) -> Play {
-    let mut play = Play::new(rules);
+fn abandoned_transaction() -> Play {
+    let mut play = Play::new();
     for line in [
         "cluster nodes=3",
         "stall publish c3",
@@ -59,8 +58,8 @@ fn wait_for_recovery(play: &mut Play, nodes: usize) -> Duration {
 }
 
 /// The number of recoveries that start before the first one has removed all intents from some node.
-fn concurrent_recoveries(rules: Rules, overload: Overload) -> usize {
-    let mut play = abandoned_transaction(rules);
+fn concurrent_recoveries(overload: Overload) -> usize {
+    let mut play = abandoned_transaction();
     play.cluster.post.overload = Some(overload);
     let took = wait_for_recovery(&mut play, 7);
     let recoveries = play.cluster.processes.recoveries;
@@ -70,22 +69,10 @@ fn concurrent_recoveries(rules: Rules, overload: Overload) -> usize {
     recoveries
 }
 
-/// Whether node a1 holds no intents within 60 seconds in which each message of a ballot takes a second.
-fn recovers_during_slow_ballots(rules: Rules) -> bool {
-    const HOLD: &str = "hold prepare,promised,accept,accepted,delegate,delegated,combine,combined,nack,read,read_answer *>*";
-    let mut play = abandoned_transaction(rules);
-    (0..60).any(|_| {
-        for line in [HOLD, "tick 1s", "release"] {
-            play.run(line);
-        }
-        !play.run("intents a1").contains("write")
-    })
-}
-
 #[test]
 fn writes_to_a_contended_key_succeed_on_slow_nodes() {
     for (queueing_ms, processing_ms) in [(0, 100), (100, 0)] {
-        let failed = failed_writes(Rules::default(), Overload::new(queueing_ms, processing_ms));
+        let failed = failed_writes(Overload::new(queueing_ms, processing_ms));
         assert_eq!(failed, 0, "{queueing_ms} ms, {processing_ms} ms");
     }
 }
@@ -93,7 +80,7 @@ fn writes_to_a_contended_key_succeed_on_slow_nodes() {
 #[test]
 fn proposers_converge_even_if_a_round_takes_seconds() {
     let converges = |&(queueing_ms, processing_ms): &(u64, u64)| {
-        let mut cluster = Cluster::new(Rules::default(), 3, 3);
+        let mut cluster = Cluster::new(3, 3);
         cluster.post.overload = Some(Overload::new(queueing_ms, processing_ms));
         cluster.run_until(cluster.now + Duration::from_secs(3));
         let (start, deadline) = (cluster.now, cluster.now + Duration::from_secs(60));
@@ -123,7 +110,7 @@ fn proposers_converge_even_if_a_round_takes_seconds() {
 #[test]
 fn one_node_at_a_time_recovers_a_transaction() {
     for processing_ms in [0, 100] {
-        let recoveries = concurrent_recoveries(Rules::default(), Overload::new(0, processing_ms));
+        let recoveries = concurrent_recoveries(Overload::new(0, processing_ms));
         assert_eq!(recoveries, 1, "{processing_ms} ms");
     }
 }
@@ -131,18 +118,26 @@ fn one_node_at_a_time_recovers_a_transaction() {
 #[test]
 fn very_slow_nodes_recover_a_transaction() {
     for (queueing_ms, processing_ms) in [(300, 0), (0, 200)] {
-        concurrent_recoveries(Rules::default(), Overload::new(queueing_ms, processing_ms));
+        concurrent_recoveries(Overload::new(queueing_ms, processing_ms));
     }
 }
 
 #[test]
 fn recoveries_do_not_keep_preempting_each_other_if_ballots_take_seconds() {
-    assert!(recovers_during_slow_ballots(Rules::default()));
+    const HOLD: &str = "hold prepare,promised,accept,accepted,delegate,delegated,combine,combined,nack,read,read_answer *>*";
+    let mut play = abandoned_transaction();
+    let recovers = (0..60).any(|_| {
+        for line in [HOLD, "tick 1s", "release"] {
+            play.run(line);
+        }
+        !play.run("intents a1").contains("write")
+    });
+    assert!(recovers, "node a1 still holds intents after 60 seconds");
 }
 
 #[test]
 fn neither_waiting_requests_nor_a_silent_first_node_hold_back_a_recovery() {
-    let mut play = abandoned_transaction(Rules::default());
+    let mut play = abandoned_transaction();
     play.run("cut a1-*");
     let start = play.cluster.now;
     let written = play.run("b3 put registers/x 2 level=strong");

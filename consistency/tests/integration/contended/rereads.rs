@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId, Row};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Answer, Command, Level, Request};
 use hansa_consistency::transaction::{Call, Condition, Item};
 
@@ -50,8 +49,8 @@ fn write(cluster: &mut Cluster, node: NodeId, reads: [OpId; 2]) -> Stage {
 }
 
 /// The commits of one client in each of three regions, in three minutes.
-fn commits(rules: Rules, further_ms: [u64; 3]) -> [usize; 3] {
-    let cluster = &mut with_slow_links(rules, further_ms).cluster;
+fn commits(further_ms: [u64; 3]) -> [usize; 3] {
+    let cluster = &mut with_slow_links(further_ms).cluster;
     let nodes = [0, 1, 2].map(NodeId);
     let (mut stages, mut commits) = (nodes.map(|it| read(cluster, it)), [0; 3]);
     let end = cluster.now + Duration::from_secs(180);
@@ -75,6 +74,6 @@ fn commits(rules: Rules, further_ms: [u64; 3]) -> [usize; 3] {
 
 #[test]
 fn every_region_gets_a_fifth_of_the_commits() {
-    let commits = LINKS.map(|it| commits(Rules::default(), it));
+    let commits = LINKS.map(commits);
     assert!(commits.into_iter().all(is_fair), "{commits:?}");
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId, Row};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Request};
 use hansa_consistency::transaction::{Call, Condition, Item, ItemChange};
 
@@ -96,8 +95,8 @@ impl Client {
 }
 
 /// A cluster in which the round trips a-b, a-c and b-c take this much longer.
-pub(super) fn with_slow_links(rules: Rules, further_ms: [u64; 3]) -> Play {
-    let mut play = Play::new(rules);
+pub(super) fn with_slow_links(further_ms: [u64; 3]) -> Play {
+    let mut play = Play::new();
     for ((one, other), ms) in [(0, 1), (0, 2), (1, 2)].into_iter().zip(further_ms) {
         for (from, to) in [(one, other), (other, one)] {
             let slow_links = &mut play.cluster.post.slow_links;
@@ -110,13 +109,13 @@ pub(super) fn with_slow_links(rules: Rules, further_ms: [u64; 3]) -> Play {
 }
 
 /// A cluster in which all round trips take 700 to 720 ms.
-fn with_three_slow_regions(rules: Rules) -> Play {
-    with_slow_links(rules, [610, 560, 500])
+fn with_three_slow_regions() -> Play {
+    with_slow_links([610, 560, 500])
 }
 
 /// A cluster in which region a is down, and the round trip of 220 ms between the others takes this much longer.
-fn without_region_a(rules: Rules, further_ms: u64) -> Play {
-    let mut play = with_slow_links(rules, [further_ms, 0, further_ms]);
+fn without_region_a(further_ms: u64) -> Play {
+    let mut play = with_slow_links([further_ms, 0, further_ms]);
     play.run("crash a");
     play.run("tick 10s");
     play
@@ -140,28 +139,15 @@ fn longest_wait(mut play: Play, clients: &mut [Client], pause_ms: u64) -> Durati
     clients.iter().map(|it| it.longest_wait).max().unwrap()
 }
 
-fn waits_of_two_regions(rules: Rules) -> impl Iterator<Item = Duration> {
-    let wait = move |ms| {
-        longest_wait(
-            without_region_a(rules, 550),
-            &mut [1, 2].map(Client::new),
-            ms,
-        )
-    };
+fn waits_of_two_regions() -> impl Iterator<Item = Duration> {
+    let wait = move |ms| longest_wait(without_region_a(550), &mut [1, 2].map(Client::new), ms);
     (0..=1500).step_by(250).map(wait)
 }
 
-fn waits_of_three_regions(
-    rules: Rules,
-    client: fn(u16) -> Client,
-) -> impl Iterator<Item = Duration> {
-    [0, 300, 1000].into_iter().map(move |ms| {
-        longest_wait(
-            with_three_slow_regions(rules),
-            &mut [0, 1, 2].map(client),
-            ms,
-        )
-    })
+fn waits_of_three_regions(client: fn(u16) -> Client) -> impl Iterator<Item = Duration> {
+    [0, 300, 1000]
+        .into_iter()
+        .map(move |ms| longest_wait(with_three_slow_regions(), &mut [0, 1, 2].map(client), ms))
 }
 
 fn with_long_deadline(node: u16) -> Client {
@@ -178,9 +164,9 @@ fn with_puts_in_region_c(node: u16) -> Client {
     }
 }
 
-/// The time that an uncontended transaction needs after a client has disconnected while it waited for the same rows.
-fn time_after_disconnect(rules: Rules) -> Duration {
-    let cluster = &mut with_three_slow_regions(rules).cluster;
+#[test]
+fn a_client_that_disconnects_gives_up_its_turn() {
+    let cluster = &mut with_three_slow_regions().cluster;
     let [holder, waiter, next] = [0, 1, 2].map(with_long_deadline);
     holder.send(cluster);
     cluster.run_until(cluster.now + Duration::from_millis(1000));
@@ -191,19 +177,14 @@ fn time_after_disconnect(rules: Rules) -> Duration {
     let (start, last) = (cluster.now, next.send(cluster));
     cluster.run_until_answered(last, start + next.deadline);
     assert!(cluster.outcomes[&call].1.is_err() && cluster.outcomes[&last].1.is_ok());
-    cluster.outcomes[&last].0 - start
-}
-
-#[test]
-fn a_client_that_disconnects_gives_up_its_turn() {
-    let time = time_after_disconnect(Rules::default());
+    let time = cluster.outcomes[&last].0 - start;
     assert!(time < THREE_TRIPS, "{time:?}");
 }
 
 #[test]
 fn a_slow_region_gets_its_turn_beside_a_fast_region() {
     for pause_ms in [0, 1000] {
-        let play = with_slow_links(Rules::default(), [700, 0, 700]);
+        let play = with_slow_links([700, 0, 700]);
         let wait = longest_wait(play, &mut [1, 2].map(Client::new), pause_ms);
         assert!(wait < STALL, "pause of {pause_ms} ms: {wait:?}");
     }
@@ -211,7 +192,7 @@ fn a_slow_region_gets_its_turn_beside_a_fast_region() {
 
 #[test]
 fn two_regions_take_turns_over_a_slow_link() {
-    let waits = Vec::from_iter(waits_of_two_regions(Rules::default()));
+    let waits = Vec::from_iter(waits_of_two_regions());
     assert!(waits.iter().all(|it| *it < STALL), "{waits:?}");
 }
 
@@ -222,7 +203,7 @@ fn two_regions_take_turns_with_a_short_deadline_on_a_link_that_is_not_slow() {
             deadline: Duration::from_secs(2),
             ..Client::new(node)
         });
-        let play = without_region_a(Rules::default(), 0);
+        let play = without_region_a(0);
         let wait = longest_wait(play, &mut clients, pause_ms);
         assert!(wait < STALL, "pause of {pause_ms} ms: {wait:?}");
     }
@@ -231,17 +212,14 @@ fn two_regions_take_turns_with_a_short_deadline_on_a_link_that_is_not_slow() {
 #[test]
 fn three_regions_take_turns_over_slow_links() {
     for client in [Client::new, with_long_deadline] {
-        let waits = Vec::from_iter(waits_of_three_regions(Rules::default(), client));
+        let waits = Vec::from_iter(waits_of_three_regions(client));
         assert!(waits.iter().all(|it| *it < STALL), "{waits:?}");
     }
 }
 
 #[test]
 fn a_strong_put_gets_its_turn_among_transactions() {
-    let waits = Vec::from_iter(waits_of_three_regions(
-        Rules::default(),
-        with_puts_in_region_c,
-    ));
+    let waits = Vec::from_iter(waits_of_three_regions(with_puts_in_region_c));
     assert!(waits.iter().all(|it| *it < STALL_WITH_PUTS), "{waits:?}");
 }
 
@@ -250,11 +228,7 @@ fn a_client_with_too_short_a_deadline_does_not_keep_another_region_out() {
     for seconds in 1..=3 {
         let mut clients = [0, 1].map(Client::new);
         clients[0].deadline = Duration::from_secs(seconds);
-        run(
-            &mut with_three_slow_regions(Rules::default()).cluster,
-            &mut clients,
-            0,
-        );
+        run(&mut with_three_slow_regions().cluster, &mut clients, 0);
         let wait = clients[1].longest_wait;
         assert!(wait < STALL, "deadline of {seconds} s: {wait:?}");
     }
@@ -262,7 +236,7 @@ fn a_client_with_too_short_a_deadline_does_not_keep_another_region_out() {
 
 #[test]
 fn a_slow_link_delays_a_recovery_by_at_most_six_seconds() {
-    let mut play = without_region_a(Rules::default(), 900);
+    let mut play = without_region_a(900);
     play.run("stall publish b");
     play.run("b transact : put registers/x 1 : put registers/y 1 within=60s &t");
     play.run("tick 7s");

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use hansa_consistency::key::{NodeId, OpId};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Request};
 
 use crate::support::cluster::Cluster;
@@ -31,9 +30,9 @@ fn unsettled(cluster: &Cluster) -> usize {
 }
 
 /// A cluster of slow nodes, in which c3 has crashed before it learned that its writes were accepted.
-fn abandoned_writes(rules: Rules) -> Cluster {
+fn abandoned_writes() -> Cluster {
     const REPLIES: &str = "delegate,accepted *>*";
-    let mut play = Play::new(rules);
+    let mut play = Play::new();
     play.run("cluster nodes=3");
     play.run(&format!("hold {REPLIES}"));
     for number in 0..ROWS {
@@ -52,23 +51,17 @@ fn abandoned_writes(rules: Rules) -> Cluster {
     play.cluster
 }
 
-/// Writes one new row after another until all abandoned writes are recovered. Returns false as soon as a new write fails.
-fn serves_until_recovered(rules: Rules) -> bool {
-    let mut cluster = abandoned_writes(rules);
+#[test]
+fn recovery_of_many_writes_does_not_overload_slow_nodes() {
+    let mut cluster = abandoned_writes();
     for number in 0..6 {
         let id = put(&mut cluster, NodeId(4), &format!("new{number}"));
         cluster.run_until(cluster.now + DEADLINE);
-        if !matches!(cluster.outcomes.get(&id), Some((_, Ok(_)))) {
-            return false;
-        }
+        let outcome = cluster.outcomes.get(&id);
+        assert!(matches!(outcome, Some((_, Ok(_)))), "{outcome:?}");
         if unsettled(&cluster) == 0 {
-            return true;
+            return;
         }
     }
     panic!("{} rows are still unsettled", unsettled(&cluster));
-}
-
-#[test]
-fn recovery_of_many_writes_does_not_overload_slow_nodes() {
-    assert!(serves_until_recovered(Rules::default()));
 }

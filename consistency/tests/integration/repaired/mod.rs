@@ -12,7 +12,6 @@ use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{KeyspaceId, NodeId, RegionId, Row};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::record::Record;
 use hansa_consistency::replica::{PairProgress, RepairProgress, digest};
 use hansa_consistency::session::Context;
@@ -56,7 +55,7 @@ fn record(number: u32, at: u64) -> Bytes {
 /// Two replicas with these rows, of which the first `differing` differ. A third of those exist only at the leader, a third only at the
 /// other replica, and a third are newer at the other replica.
 fn cluster(rows: Range<u32>, differing: u32) -> Cluster {
-    let mut cluster = Cluster::new(Rules::default(), 2, 1);
+    let mut cluster = Cluster::new(2, 1);
     for (at, number) in (0..).zip(rows) {
         let differs = |way| at < differing && at % 3 == way;
         let (here, there) = (!differs(0), !differs(1));

@@ -53,7 +53,6 @@ const WALL_MS: u64 = 1_700_000_000_000;
 struct Fixture {
     replica: Replica,
     topology: Arc<Topology>,
-    rules: Rules,
     disk: DurableDisk,
     now: Now,
     sent: Vec<(NodeId, Message)>,
@@ -89,7 +88,6 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
 
 fn opened(
     topology: Arc<Topology>,
-    rules: Rules,
     start: u64,
     lost: bool,
     now: Now,
@@ -98,7 +96,7 @@ fn opened(
     let config = Config {
         node: NodeId(0),
         topology,
-        rules,
+        rules: Rules::default(),
         retention: Retention::default(),
     };
     let opened = Opened {
@@ -117,21 +115,16 @@ impl Fixture {
     }
 
     fn of(nodes: u16, topology: Topology) -> Fixture {
-        Fixture::with_rules(nodes, topology, Rules::default())
-    }
-
-    fn with_rules(nodes: u16, topology: Topology, rules: Rules) -> Fixture {
         let disk = DurableDisk::default();
         let now = Now {
             monotonic: Duration::from_secs(10),
             wall_ms: WALL_MS,
         };
         let topology = Arc::new(topology);
-        let replica = opened(topology.clone(), rules, 1, false, now, &disk);
+        let replica = opened(topology.clone(), 1, false, now, &disk);
         let mut bench = Fixture {
             replica,
             topology,
-            rules,
             disk,
             now,
             sent: Vec::new(),
@@ -153,7 +146,7 @@ impl Fixture {
 
     fn restart(&mut self, start: u64, lost: bool) {
         let topology = self.topology.clone();
-        self.replica = opened(topology, self.rules, start, lost, self.now, &self.disk);
+        self.replica = opened(topology, start, lost, self.now, &self.disk);
         self.pinged.clear();
         self.feed(Event::Started);
         inspection::expect_no_answers(&mut self.replica);

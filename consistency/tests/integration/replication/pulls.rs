@@ -46,8 +46,8 @@ fn applied(bench: &Fixture) -> Seq {
 }
 
 /// Returns a replica that has received the pushes 2, 3 and 1, and the reply to the pull that push 2 has caused.
-fn after_reordered_pushes(rules: Rules, source: &mut Fixture) -> (Fixture, Message) {
-    let mut bench = Fixture::with_rules(1, topology(1, 1, 1), rules);
+fn after_reordered_pushes(source: &mut Fixture) -> (Fixture, Message) {
+    let mut bench = Fixture::new(1, 1, 1);
     for seq in [2, 3, 1] {
         bench.receive(1, push(1, seq));
     }
@@ -57,25 +57,20 @@ fn after_reordered_pushes(rules: Rules, source: &mut Fixture) -> (Fixture, Messa
     (bench, overtaken)
 }
 
-/// The number of entries that a replica gets without any timer, if a push overtakes its first reply.
-fn entries_after_overtaken_reply(rules: Rules) -> Seq {
+#[test]
+fn pulls_continue_after_a_reply_that_a_late_push_has_overtaken() {
     let mut source = source();
-    let (mut bench, overtaken) = after_reordered_pushes(rules, &mut source);
+    let (mut bench, overtaken) = after_reordered_pushes(&mut source);
     bench.receive(1, overtaken);
     while let Some(next) = reply(&mut bench, &mut source) {
         bench.receive(1, next);
     }
-    applied(&bench)
-}
-
-#[test]
-fn pulls_continue_after_a_reply_that_a_late_push_has_overtaken() {
-    assert_eq!(entries_after_overtaken_reply(Rules::default()), 3);
+    assert_eq!(applied(&bench), 3);
 }
 
 #[test]
 fn duplicates_of_an_overtaken_reply_start_no_pull() {
-    let (mut bench, overtaken) = after_reordered_pushes(Rules::default(), &mut source());
+    let (mut bench, overtaken) = after_reordered_pushes(&mut source());
     bench.receive(1, overtaken.clone());
     assert_eq!(bench.pulls_to(1).len(), 1);
     // Progress in another log of the shard does not make a duplicate look new.

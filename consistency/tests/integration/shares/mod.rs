@@ -36,9 +36,9 @@ struct Shop {
 }
 
 impl Shop {
-    fn new(rules: Rules, nodes_per_region: u16) -> Shop {
+    fn new(nodes_per_region: u16) -> Shop {
         Shop {
-            story: Story::new(rules, nodes_per_region),
+            story: Story::new(Rules::default(), nodes_per_region),
             row: Row::new(QUOTAS, 1, b"tickets", b"", None).unwrap(),
             added: Sum::default(),
             taken: Sum::default(),
@@ -126,8 +126,8 @@ fn stories() -> impl Strategy<Value = (bool, Steps)> {
     (any::<bool>(), vec((0usize..9, 0u8..15, 0usize..20), 10..80))
 }
 
-fn judge(rules: Rules, several: bool, steps: Steps) -> Result<(), TestCaseError> {
-    let mut shop = Shop::new(rules, if several { 3 } else { 1 });
+fn judge(several: bool, steps: Steps) -> Result<(), TestCaseError> {
+    let mut shop = Shop::new(if several { 3 } else { 1 });
     for step in steps {
         shop.step(step);
     }
@@ -157,6 +157,6 @@ proptest! {
 
     #[test]
     fn clients_never_spend_more_than_was_added((several, steps) in stories()) {
-        judge(Rules::default(), several, steps)?;
+        judge(several, steps)?;
     }
 }

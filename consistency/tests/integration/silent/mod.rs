@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
-use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Command, Level, Path, Receipt, Request};
 
 use super::support::cluster::Cluster;
@@ -31,7 +30,7 @@ fn a_strong_read_does_not_wait_for_an_unresponsive_region() {
     for (regions, nodes, detours) in [(3, 1, three), (3, 3, three), (5, 1, five)] {
         let row = Row::new(KeyspaceId(0), 1, b"k", b"", None).unwrap();
         for (region, (nearest, detour)) in (0..).zip(detours) {
-            let mut cluster = Cluster::new(Rules::default(), regions, nodes);
+            let mut cluster = Cluster::new(regions, nodes);
             let node = NodeId(region * nodes);
             // Make the last write in the region that will stop responding, so that the read must confirm the value without its writer.
             let writer = NodeId(nearest * nodes);

@@ -65,7 +65,7 @@ pub(super) enum Fault {
 
 impl<A> Story<A> {
     pub(super) fn new(rules: Rules, nodes_per_region: u16) -> Story<A> {
-        let cluster = Cluster::new(rules, 3, nodes_per_region);
+        let cluster = Cluster::with_rules(rules, 3, nodes_per_region);
         Story {
             nodes: cluster.machines.keys().copied().collect(),
             cluster,

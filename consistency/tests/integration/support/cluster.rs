@@ -200,7 +200,12 @@ pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
 
 impl Cluster {
     /// A cluster of up to five regions whose nodes have started and are voting.
-    pub(crate) fn new(rules: Rules, regions: u8, nodes_per_region: u16) -> Cluster {
+    pub(crate) fn new(regions: u8, nodes_per_region: u16) -> Cluster {
+        Cluster::with_rules(Rules::default(), regions, nodes_per_region)
+    }
+
+    /// Like `new`, with rules that can enable a mutant.
+    pub(crate) fn with_rules(rules: Rules, regions: u8, nodes_per_region: u16) -> Cluster {
         Cluster::keeping(
             Retention::default(),
             rules,
@@ -208,7 +213,7 @@ impl Cluster {
         )
     }
 
-    /// Like `new`, with this log retention and topology.
+    /// Like `with_rules`, with this log retention and topology.
     pub(crate) fn keeping(retention: Retention, rules: Rules, topology: Topology) -> Cluster {
         let mut cluster = Cluster::unstarted(retention, rules, topology);
         for node in Vec::from_iter(cluster.machines.keys().copied()) {

@@ -155,8 +155,13 @@ pub(crate) struct Play {
 }
 
 impl Play {
-    /// A cluster of three regions with one node each. `rules` selects the mutant to enable, if any.
-    pub(crate) fn new(rules: Rules) -> Play {
+    /// A cluster of three regions with one node each.
+    pub(crate) fn new() -> Play {
+        Play::with_rules(Rules::default())
+    }
+
+    /// Like `new`, with rules that can enable a mutant.
+    pub(crate) fn with_rules(rules: Rules) -> Play {
         Play::of(
             ClusterSize {
                 regions: 3,
@@ -168,7 +173,7 @@ impl Play {
 
     fn of(size: ClusterSize, rules: Rules) -> Play {
         Play {
-            cluster: Cluster::new(rules, size.regions, size.per_region),
+            cluster: Cluster::with_rules(rules, size.regions, size.per_region),
             size,
             rules,
             open: BTreeMap::new(),
