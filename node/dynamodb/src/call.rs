@@ -3,6 +3,7 @@
 mod response;
 
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -16,7 +17,6 @@ use crate::audit::Trail;
 use crate::catalog::Catalog;
 use crate::constraints::{ACCOUNT, table_name};
 use crate::error::{Error, Result, outcome};
-use crate::format::FormatHistory;
 use crate::lock::lock;
 use crate::memory::Memory;
 use crate::native::{Native, at};
@@ -30,7 +30,7 @@ pub(crate) struct Service {
     pub(crate) node: LocalNode,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) writers: Arc<Writers>,
-    pub(crate) format: Arc<FormatHistory>,
+    pub(crate) started: Instant,
     pub(crate) rejections: Rejections,
     pub(crate) protection: ClusterProtection,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Call<'a> {
     pub(crate) native: Native,
     pub(crate) memory: Arc<Memory>,
     pub(crate) attempt: Attempt,
-    /// The ID of a write from an SDK. It needs stored format 5.
+    /// The ID of a write from an SDK.
     pub(crate) id: Option<WriteId>,
     /// The AWS region for which the client has signed. ARNs repeat it, so they are the same on every node.
     pub(crate) region: &'a str,

@@ -281,9 +281,6 @@ impl From<Failure> for Error {
             FailureKind::CursorTooOld => {
                 "The position is older than the history of every region; start again at TRIM_HORIZON"
             }
-            FailureKind::Core(Reason::LevelNotSupported) => {
-                "The DynamoDB API requires stored format 4; upgrade all nodes, and remove any `format_max` setting"
-            }
             FailureKind::Core(Reason::TooStale) => {
                 "This node has not heard from every region recently enough, or is still copying the change history; retry later"
             }

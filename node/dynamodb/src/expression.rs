@@ -7,10 +7,10 @@
 //! | `expression/placeholders.rs` | The `#names` and `:values` of a request |
 //! | `expression/parser.rs` | Tokens, paths and function calls, which all grammars share |
 //! | `expression/parse_condition.rs`, `expression/parse_update.rs` | The two larger grammars |
-//! | `expression/legacy.rs` | The parameters that preceded expressions, converted to the same trees |
+//! | `expression/parameters.rs` | The parameters that preceded expressions, converted to the same trees |
 
 mod condition;
-pub(crate) mod legacy;
+pub(crate) mod parameters;
 mod parse_condition;
 mod parse_update;
 mod parser;

@@ -4,7 +4,7 @@
 //! The endpoint adds no replication protocol. A table is a key prefix in a register keyspace, an item is a register with DynamoDB's JSON, and
 //! every request becomes native reads, compare-and-sets and transactions.
 //!
-//! This crate serves the `hansa` binary, and its Rust interface is not covered by the compatibility promise.
+//! This crate serves the `hansa` binary.
 //!
 //! # Reading order
 //!
@@ -22,7 +22,6 @@
 //! | `invalid_rows.rs` | Rows of a table that are not valid items |
 //! | `memory.rs` | A request's charge in the node's memory budget |
 //! | `native.rs` | The node's operations |
-//! | `format.rs` | The switch to stored format 5 |
 //! | `streams.rs` | The storage of streams |
 //! | `catalog.rs` | The definitions of all tables |
 //! | `protection.rs` | The encryption and the backups that the cluster provides |
@@ -36,7 +35,6 @@
 //! | `server.rs` | HTTP and signatures |
 //! | `admin.rs` | The interface for `hansa dynamodb` |
 
-#[doc(hidden)]
 pub mod admin;
 mod audit;
 mod call;
@@ -46,7 +44,6 @@ mod constraints;
 mod digest;
 mod error;
 mod expression;
-mod format;
 mod future_times;
 mod invalid_rows;
 mod item;
@@ -65,5 +62,4 @@ mod streams;
 mod table;
 mod write;
 
-#[doc(hidden)]
 pub use self::server::{start, start_for_development};

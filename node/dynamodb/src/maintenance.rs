@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, join_all};
-use hansa_consistency::capability::Capability;
 use hansa_consistency::request::Reason;
 use hansa_consistency::transaction::Observed;
 use hansa_node::endpoint::{Address, LocalNode, Page, Query};
@@ -27,7 +26,6 @@ use crate::catalog::rows::{self, Kind, Statistics, address};
 use crate::catalog::{Catalog, DeletedTable};
 use crate::error::{CONDITION_FAILED, Result};
 use crate::expression::{Condition, Operand, Path};
-use crate::format::FormatHistory;
 use crate::future_times::is_future;
 use crate::item::{Item, Value, size_of};
 use crate::limits::REQUEST_WITHIN;
@@ -70,7 +68,6 @@ pub(crate) struct Maintenance {
     node: LocalNode,
     catalog: Arc<Catalog>,
     writers: Arc<Writers>,
-    format: Arc<FormatHistory>,
     /// The names of the jobs that are running or waiting on this node.
     started: Mutex<BTreeSet<String>>,
     turns: Semaphore,
@@ -79,17 +76,11 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     /// Runs until the future is dropped.
-    pub(crate) async fn run(
-        node: LocalNode,
-        catalog: Arc<Catalog>,
-        writers: Arc<Writers>,
-        format: Arc<FormatHistory>,
-    ) {
+    pub(crate) async fn run(node: LocalNode, catalog: Arc<Catalog>, writers: Arc<Writers>) {
         let this = Arc::new(Maintenance {
             node,
             catalog,
             writers,
-            format,
             started: Mutex::default(),
             turns: Semaphore::new(JOBS_AT_ONCE),
             window: Window::default(),
@@ -119,7 +110,6 @@ impl Maintenance {
                 .ok()
         };
         for table in self.catalog.known_tables() {
-            self.format.note(self.node.allows(Capability::EndpointRows));
             self.catalog.complete(&table);
             let job = format!(
                 "{}/{}",

@@ -5,12 +5,12 @@ mod signature;
 mod signing_keys;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_consistency::capability::Capability;
 use hansa_node::endpoint::{Endpoint, EndpointBody, LocalNode, Rejection, level_name};
 use hansa_proto::v1::{Level, RequestOptions};
 use http::header::{CONNECTION, CONTENT_TYPE, DATE};
@@ -52,13 +52,11 @@ pub fn start_for_development(node: LocalNode) -> Arc<dyn Endpoint> {
 
 fn start_service(node: LocalNode, is_pretended: bool) -> Arc<dyn Endpoint> {
     let (catalog, writers) = (Catalog::new(node.clone()), Arc::default());
-    let format = Arc::default();
     tokio::spawn(Arc::clone(&catalog).keep_lease());
     tokio::spawn(Maintenance::run(
         node.clone(),
         Arc::clone(&catalog),
         Arc::clone(&writers),
-        Arc::clone(&format),
     ));
     tokio::spawn(followers::run(node.clone(), Arc::clone(&catalog)));
     tokio::spawn(record_encrypting_nodes(node.clone()));
@@ -67,7 +65,7 @@ fn start_service(node: LocalNode, is_pretended: bool) -> Arc<dyn Endpoint> {
         node,
         catalog,
         writers,
-        format,
+        started: Instant::now(),
         rejections: Rejections::default(),
     })
 }
@@ -232,9 +230,7 @@ impl Service {
         let decoded = decoded.inspect_err(|it| call.trail.end(it.reason.name()))?;
         let json: &[u8] = &decoded;
         call.attempt = attempt.unwrap_or(Attempt::ONLY);
-        call.id = attempt
-            .filter(|_| self.node.allows(Capability::EndpointRows))
-            .and_then(|it| WriteId::new(it, call.client.name(), target, json));
+        call.id = attempt.and_then(|it| WriteId::new(it, call.client.name(), target, json));
         call.host = header(head, "host").unwrap_or_default();
         call.reads = self
             .read_options(head, headers)

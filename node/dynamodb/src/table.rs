@@ -104,11 +104,11 @@ pub(crate) struct Stream {
     pub(crate) is_enabled: bool,
     /// The time after which a disabled stream has no records. It is set once no node writes any.
     pub(crate) closed_ms: Option<u64>,
-    /// Whether `created_ms` was once in this cluster's future, so that records can precede it. Version 0.3.0 rejects this field.
+    /// Whether `created_ms` was once in this cluster's future, so that records can precede it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_postdated: bool,
     /// The time from which the records are in pages (`streams.rs`). Earlier records are *logged* (`streams/recording.rs`). It is 0 for a
-    /// stream that was created in stored format 5.
+    /// stream that was created in stored format 5 or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) paged_from_ms: Option<u64>,
 }

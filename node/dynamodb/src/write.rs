@@ -6,13 +6,15 @@
 //! | `write/markers.rs` | The rows that record the outcomes of requests |
 //! | `write/earlier.rs` | Finding the outcome of a request's earlier attempts |
 //! | `write/sequence.rs` | Committing the mutations of one item by a transaction |
-//! | `write/batches.rs` | Hot items in regional tables, and in stored format 4 |
+//! | `write/batches.rs` | Hot items in regional tables |
 //! | `write/writers.rs` | The choice among these ways |
 //! | `write/tokens.rs`, `write/transaction.rs` | Committing several items together |
+//! | `write/migration.rs` | The markers of stored format 4 |
 
 mod batches;
 mod earlier;
 mod markers;
+mod migration;
 mod sequence;
 mod single;
 mod tokens;

@@ -108,21 +108,9 @@ def test_later_calls_say_how_to_get_the_protection_and_to_untaint(eu):
         eu.update_table(TableName=table, SSESpecification=ENCRYPTED)
 
 
-def test_stored_format_5_keeps_the_stored_form_of_version_0_4_0(tmp_path):
-    write_key(tmp_path)
-    with Cluster(tmp_path, durable=True, options=[*KEYS, "--format-max", "5"]) as cluster:
-        for entry, code, message in [("=mars", 2, "use one of eu"), ("", 2, "AWS_REGION="), ("=eu", 6, "format 6")]:
-            assert message in cluster.run("dynamodb", "init", "--aws-region", f"eu-west-1{entry}", code=code).stderr
-        eu, replica = cluster.client(), signed_for(cluster, "us")
-        with rejected(message="stored format 6"):
-            create_table(eu, SSESpecification=ENCRYPTED)
-        table = create_table(eu, Tags=REGIONAL, SSESpecification={"Enabled": False})
-        update_replica(eu, table, "Create", "us", TableClassOverride=INFREQUENT)
-        set_recovery(replica, table, False)
-        assert tags(replica, table) == tags(eu, table)
-        stored = cluster.run("kv", "get", CATALOG, "table", table, "--level", "strong").stdout
-        assert '"replicas":["us"]' in stored
-        assert not any(it in stored for it in ("is_encrypted", "protections", "replica_settings"))
+def test_init_rejects_an_invalid_aws_region(cluster):
+    for entry, message in [("=mars", "use one of eu"), ("", "AWS_REGION=")]:
+        assert message in cluster.run("dynamodb", "init", "--aws-region", f"eu-west-1{entry}", code=2).stderr
 
 
 @pytest.mark.slow

@@ -1,25 +1,16 @@
 """Concurrent writes to one item, which a node commits together."""
 
-import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from nodes import Cluster
 from support import STREAM, StreamReader, create_table, item, outcome, read, values
 
 WRITES = 12
 
 
-@pytest.fixture(scope="module", params=["newest format", "format 4"])
-def nodes(request, cluster, tmp_path_factory):
-    old = Cluster(tmp_path_factory.mktemp("format"), regions=("eu",), options=("--format-max", "4"))
-    with old if request.param == "format 4" else contextlib.nullcontext(cluster) as running:
-        yield running
-
-
 @pytest.mark.parametrize("has_stream", [False, True])
-def test_each_concurrent_write_has_its_own_result_and_record(nodes, key, has_stream):
-    eu = nodes.client()
+def test_each_concurrent_write_has_its_own_result_and_record(cluster, key, has_stream):
+    eu = cluster.client()
     table = create_table(eu, **({"StreamSpecification": STREAM} if has_stream else {}))
     add = {"TableName": table, "Key": key, "UpdateExpression": "ADD n :n", **values(n=1)}
     with ThreadPoolExecutor(2 * WRITES) as pool:
@@ -32,7 +23,7 @@ def test_each_concurrent_write_has_its_own_result_and_record(nodes, key, has_str
     assert {it.result() for it in failed} == {"ConditionalCheckFailedException"}
     assert read(eu, table, key) == versions[-1]
     if has_stream:
-        reader = StreamReader(eu, nodes.client(service="dynamodbstreams"), table)
+        reader = StreamReader(eu, cluster.client(service="dynamodbstreams"), table)
         reader.read_until(lambda: len(reader.records) >= WRITES)
         changes = [it["dynamodb"] for it in reader.records]
         assert [it["NewImage"] for it in changes] == versions

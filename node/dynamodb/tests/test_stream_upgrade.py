@@ -1,11 +1,13 @@
-"""A stream from stored format 4, while the cluster switches to format 5."""
+"""A stream from stored format 4, which switches to pages after the upgrade."""
 
+import json
 import time
 
 import pytest
 from nodes import Cluster, eventually
-from support import STREAM, StreamReader, create_table, item, items_by_key, outcome, values
+from support import STREAM, StreamReader, create_table, item, items_by_key, values
 
+CATALOG = "dynamodb-catalog"
 KEYS = [item(p=f"item-{it}", r=0) for it in range(4)]
 
 
@@ -19,9 +21,16 @@ def test_readers_continue_from_parent_shards_to_their_children(tmp_path):
         for key in KEYS:
             eu.update_item(TableName=table, Key=key, UpdateExpression="ADD n :n", **values(n=1))
 
-    with Cluster(tmp_path, durable=True, options=["--format-max", "4"]) as cluster:
+    with Cluster(tmp_path) as cluster:
         eu, streams = cluster.client(), cluster.client("us", "dynamodbstreams")
         table = create_table(eu, StreamSpecification=STREAM)
+        # A definition of stored format 4 lacks this field.
+        stored = json.loads(cluster.run("kv", "get", CATALOG, "table", table, "--level", "strong").stdout)
+        del stored["streams"][0]["paged_from_ms"]
+        cluster.run("kv", "put", CATALOG, "table", json.dumps(stored), "--sort", table, "--level", "strong")
+        # Any change makes the nodes load the definition again.
+        eu.update_table(TableName=table, DeletionProtectionEnabled=True)
+        eventually(lambda: StreamReader(eu, streams, table).shards()[0]["ShardId"].endswith("-00000000"), "logged shards")
         reader = StreamReader(eu, streams, table, limit=1000)
         parents = set(reader.iterators)
         for _ in range(2):
@@ -29,12 +38,6 @@ def test_readers_continue_from_parent_shards_to_their_children(tmp_path):
         reader.read_until(lambda: len(reader.records) == 2 * len(KEYS))
         checkpoint = reader.records[0]
         assert {it["ShardId"] for it in reader.shards()} == parents
-
-        cluster.options = ()
-        for region in cluster.regions:
-            cluster.kill(region)
-            cluster.start(region)
-        eventually(lambda: outcome(eu.get_item, TableName=table, Key=KEYS[0], ConsistentRead=True) == "OK", "a quorum")
 
         def write_until_parents_end():
             add_to_all()

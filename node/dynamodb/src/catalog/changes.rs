@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_node::endpoint::Query;
 use hansa_proto::v1::{Level, ScanRequest};
 use serde::{Deserialize, Serialize};
@@ -32,6 +31,12 @@ pub(crate) struct DeletedTable {
 }
 
 impl Table {
+    /// Whether the table has a stream from stored format 4 whose switch to pages is not scheduled yet.
+    fn has_logged_stream(&self) -> bool {
+        self.enabled_stream()
+            .is_some_and(|it| it.paged_from_ms.is_none())
+    }
+
     /// Whether a strong table has neither items nor stream records.
     pub(crate) async fn is_empty(&self, native: &Native) -> Result<bool> {
         let slices = slices(native.node.keyspace(&self.keyspace)?.shards) as u8;
@@ -72,7 +77,7 @@ impl Catalog {
     /// Starts to complete the table's changes in the background, unless there are none or this node is already completing them.
     pub(crate) fn complete(self: &Arc<Catalog>, table: &Table) {
         let has_work = table.is_changing()
-            || self.needs_pages(table)
+            || table.has_logged_stream()
             || !self.missing_indexes(table).is_empty()
             || table.without_future_times(self.node.now_ms()).is_some();
         if !has_work
@@ -127,14 +132,6 @@ impl Catalog {
         }
     }
 
-    /// Whether the table has a logged stream although the cluster can store pages.
-    fn needs_pages(&self, table: &Table) -> bool {
-        table
-            .enabled_stream()
-            .is_some_and(|it| it.paged_from_ms.is_none())
-            && self.node.allows(Capability::EndpointRows)
-    }
-
     /// The indexes that have no native index, because they are new, or because their table was restored.
     fn missing_indexes<'a>(&self, table: &'a Table) -> Vec<&'a Index> {
         let is_missing = |it: &&Index| {
@@ -187,7 +184,7 @@ impl Catalog {
             next.status = Status::Active;
         }
         if next.status == Status::Active
-            && self.needs_pages(&next)
+            && next.has_logged_stream()
             && let Some(stream) = next.streams.last_mut()
         {
             stream.paged_from_ms =

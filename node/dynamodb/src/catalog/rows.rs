@@ -65,7 +65,7 @@ pub struct Settings {
     pub default_keyspace: Option<String>,
     /// Whether indexes may store their sort keys unencrypted.
     pub plain_index_keys: bool,
-    /// Only nodes of version 0.5.0 use this field, so it is kept for a rollback. Version 0.4.0 rejects it and the next field.
+    /// Only nodes of version 0.5.0 use this field, so it is kept for a rollback.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     accepts_aws_settings: bool,
     /// Hansa's region for each AWS region. A key that ends with `*` matches every name with its prefix.

@@ -104,7 +104,7 @@ fn updates_that_only_remove_do_not_create_an_item() {
         (r#"{"a":{"Action":"DELETE","Value":{"NS":["1"]}}}"#, false),
         (r#"{"a":{"Action":"DELETE"},"b":{"Value":{"N":"1"}}}"#, true),
     ] {
-        let converted = legacy::update(parse(json.as_bytes()).unwrap()).unwrap();
+        let converted = parameters::update(parse(json.as_bytes()).unwrap()).unwrap();
         assert_eq!(converted.creates_item(), creates, "{json}");
     }
     // An item that exists must have the parent of the path.
@@ -185,12 +185,12 @@ fn attribute_names_have_the_same_limit_in_every_parameter() {
         let filter = format!(r#"{{"{name}":{{"ComparisonOperator":"NULL"}}}}"#);
         let filter = parse(filter.as_bytes()).unwrap();
         let updates = format!(r#"{{"{name}":{{"Action":"DELETE"}}}}"#);
-        let listed: legacy::AttributeNames = serde_json::from_value(json!([name])).unwrap();
+        let listed: parameters::AttributeNames = serde_json::from_value(json!([name])).unwrap();
         for error in [
             Placeholders::new(Some(names), None, &[("", true)]).err(),
-            legacy::condition("scanFilter", Some(filter), &None).err(),
-            legacy::update(parse(updates.as_bytes()).unwrap()).err(),
-            legacy::projection(Some(&listed)).err(),
+            parameters::condition("scanFilter", Some(filter), &None).err(),
+            parameters::update(parse(updates.as_bytes()).unwrap()).err(),
+            parameters::projection(Some(&listed)).err(),
         ] {
             assert_eq!(
                 error.map(|it| it.message.contains("name is too large")),

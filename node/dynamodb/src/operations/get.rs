@@ -10,7 +10,7 @@ use super::capacity::Consumed;
 use crate::call::{Call, Response, end};
 use crate::constraints::{Constraints, table_name};
 use crate::error::Result;
-use crate::expression::{Names, Placeholders, Projection, bounded_names, check_styles, legacy};
+use crate::expression::{Names, Placeholders, Projection, bounded_names, check_styles, parameters};
 use crate::item::{self, Item, size_of};
 use crate::limits::BATCH_GET_KEYS_MAX;
 use crate::parsing::List;
@@ -25,7 +25,7 @@ pub(super) struct GetRequest {
     /// Replaces `table_name` and `key` in a batch.
     pub(super) keys: Option<List<Item, BATCH_GET_KEYS_MAX>>,
     pub(super) consistent_read: Option<bool>,
-    pub(super) attributes_to_get: Option<legacy::AttributeNames>,
+    pub(super) attributes_to_get: Option<parameters::AttributeNames>,
     pub(super) projection_expression: Option<String>,
     #[serde(default, deserialize_with = "bounded_names")]
     pub(super) expression_attribute_names: Option<Names>,
@@ -52,7 +52,7 @@ impl GetRequest {
             Placeholders::new(self.expression_attribute_names.clone(), None, &expressions)?;
         let projection = match &self.projection_expression {
             Some(text) => Some(Projection::parse(text, &mut placeholders)?),
-            None => legacy::projection(self.attributes_to_get.as_ref())?,
+            None => parameters::projection(self.attributes_to_get.as_ref())?,
         };
         placeholders.check_all_used().map(|()| projection)
     }

@@ -1,7 +1,6 @@
 //! Operations on the definitions of tables. `tables/request.rs` has the parameters of `CreateTable` and `UpdateTable`, and
 //! `tables/schema.rs` has the rules that both apply.
 
-mod aws_settings;
 pub(super) mod create;
 pub(super) mod describe;
 pub(super) mod protections;

@@ -306,7 +306,7 @@ pub(super) async fn write(
         let token = match token.as_deref().zip(claimant) {
             Some((token, claimant)) => {
                 let name = [call.client.name(), token];
-                Some(Token::new(native, &call.service.format, name, claimant, &tables).await?)
+                Some(Token::new(native, call.service.started, name, claimant, &tables).await?)
             }
             None => None,
         };

@@ -11,7 +11,7 @@ use super::capacity::{Consumed, collection, wants_collections};
 use crate::call::{Call, Response, end};
 use crate::constraints::{Constraints, table_name};
 use crate::error::{Result, ensure, invalid};
-use crate::expression::legacy::{self, AttributeUpdates, Comparisons};
+use crate::expression::parameters::{self, AttributeUpdates, Comparisons};
 use crate::expression::{
     Condition, Names, Placeholders, Update, bounded_names, bounded_values, check_styles,
 };
@@ -97,9 +97,9 @@ impl WriteRequest {
         let change = match (kind, &self.update_expression) {
             (Kind::Put, _) => Change::Put,
             (Kind::Update, Some(text)) => Change::Update(Update::parse(text, &mut placeholders)?),
-            (Kind::Update, None) => {
-                Change::Update(legacy::update(self.attribute_updates.unwrap_or_default())?)
-            }
+            (Kind::Update, None) => Change::Update(parameters::update(
+                self.attribute_updates.unwrap_or_default(),
+            )?),
             (Kind::Delete, _) => Change::Delete,
             (Kind::Check, _) => Change::Check,
         };
@@ -109,7 +109,7 @@ impl WriteRequest {
                 text,
                 &mut placeholders,
             )?),
-            None => legacy::condition("expected", self.expected, &self.conditional_operator)?,
+            None => parameters::condition("expected", self.expected, &self.conditional_operator)?,
         };
         placeholders.check_all_used()?;
         let given = if kind == Kind::Put {

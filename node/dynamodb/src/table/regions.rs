@@ -1,7 +1,7 @@
 //! The settings that DynamoDB keeps separately in each region of a table. They are what a client has requested, so a description must
 //! also check that the cluster provides a protection.
 //!
-//! Version 0.4.0 rejects these fields. They are therefore omitted while they have their defaults, and other values need stored format 6.
+//! The stored form omits these fields while they have their defaults.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,6 @@ impl Table {
         }
     }
 
-    /// Call this only in stored format 6 or later, because it can add a field to the stored form.
     pub(crate) fn protections_in_mut(&mut self, region: &str) -> &mut Protections {
         if !self.has_replica_in(region) {
             return &mut self.protections;
@@ -123,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn table_without_aws_settings_has_only_the_fields_of_version_0_4_0() {
+    fn table_without_aws_settings_omits_their_fields() {
         let stored = serde_json::to_value(replicated()).unwrap();
         for field in ["is_encrypted", "protections", "replica_settings"] {
             assert!(stored.get(field).is_none(), "{field}");

@@ -1,4 +1,4 @@
-//! Keeps hot items usable where the core forms no groups: in regional tables, and until the cluster switches to stored format 5.
+//! Keeps hot items usable in regional tables, where the core forms no groups.
 //!
 //! The core then commits one transaction on an item at a time. The mutations that wait for an item therefore form a *batch*, which is one
 //! transaction that writes only the last value.

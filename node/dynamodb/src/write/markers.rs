@@ -4,8 +4,6 @@
 //! | --- | --- |
 //! | The request's digest as 64 hexadecimal digits, and the item for the response if it needs one | The request was applied. |
 //! | `!`, and a [`Rejection`] in JSON | The client was told that nothing was applied, so a delayed attempt must not commit. |
-//!
-//! Stored format 4 has only the markers of client tokens. They are ordinary rows, and have only the digest.
 
 use bytes::Bytes;
 use hansa_consistency::transaction::{Observed, Write};

@@ -6,16 +6,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
-use hansa_consistency::capability::Capability;
 use hansa_consistency::transaction::{Observed, Verdict, Write};
 use hansa_node::endpoint::{Access, Address, LocalNode};
 use hansa_proto::v1::{Level, ReplyHeader};
 
 use super::markers::{self, Claimant, is_applied};
+use super::migration;
 use crate::catalog::rows::{DEFAULT_KEYSPACE, REGIONAL_KEYSPACE};
 use crate::digest::digest;
 use crate::error::Result;
-use crate::format::{FormatHistory, OldMarkers};
 use crate::native::{Native, at};
 use crate::table::Table;
 
@@ -49,50 +48,25 @@ async fn markers_in(
     native: &Native,
     keyspace: &str,
     key: &Bytes,
-    format: &FormatHistory,
+    started: Instant,
 ) -> Result<(Vec<(Address, Access)>, bool)> {
-    let has_internal_rows = native.node.allows(Capability::EndpointRows);
-    let old_markers = format.old_markers(has_internal_rows);
-    let old = Address::new(keyspace, key.clone(), Bytes::new());
-    let new = match has_internal_rows {
-        true => Some(markers::row(
-            keyspace,
-            native.node.shard_of(keyspace, key)?,
-            digest(&[key]),
-        )),
-        false => None,
-    };
-    let read_old = async {
-        match old_markers {
-            OldMarkers::Expired => Ok(false),
-            _ => native
-                .get(&old, at(Level::Eventual))
-                .await
-                .map(|(it, _)| it.value.is_some()),
-        }
-    };
-    let read_new = async {
-        match &new {
-            None => Ok(false),
-            Some(row) => native
-                .get(row, at(Level::Eventual))
-                .await
-                .map(|(it, _)| is_applied(&it)),
-        }
-    };
-    let (has_old, has_new) = try_join(read_old, read_new).await?;
-    let old = (has_old || old_markers == OldMarkers::InUse).then_some(old);
-    let rows = old.into_iter().chain(new);
-    Ok((
-        rows.map(|it| (it, Access::Update)).collect(),
-        has_old || has_new,
-    ))
+    let row = markers::row(
+        keyspace,
+        native.node.shard_of(keyspace, key)?,
+        digest(&[key]),
+    );
+    let old = migration::marker_of_format_4(native, keyspace, key, started);
+    let (old, (marker, _)) = try_join(old, native.get(&row, at(Level::Eventual))).await?;
+    let is_used = old.is_some() || is_applied(&marker);
+    let rows = old.into_iter().chain([row]);
+    Ok((rows.map(|it| (it, Access::Update)).collect(), is_used))
 }
 
 impl Token {
+    /// `started` is the time at which this node's endpoint started.
     pub(crate) async fn new(
         native: &Native,
-        format: &FormatHistory,
+        started: Instant,
         [user, token]: [&str; 2],
         claimant: Claimant,
         tables: &[Arc<Table>],
@@ -101,7 +75,7 @@ impl Token {
         let key = Bytes::from(format!("#token/{user}/{token}"));
         let mut reads = Vec::new();
         for keyspace in keyspaces(&native.node, tables) {
-            reads.push(markers_in(native, keyspace, &key, format));
+            reads.push(markers_in(native, keyspace, &key, started));
         }
         let found = try_join_all(reads).await?;
         Ok(Token {
@@ -109,11 +83,6 @@ impl Token {
             is_used: found.iter().any(|it| it.1),
             rows: found.into_iter().flat_map(|it| it.0).collect(),
         })
-    }
-
-    /// Whether the markers can record a rejection, which stored format 4 cannot.
-    pub(super) fn can_reject(&self) -> bool {
-        self.rows.iter().any(|it| it.0.is_internal())
     }
 
     pub(super) fn applied(&self) -> Vec<Option<Write>> {

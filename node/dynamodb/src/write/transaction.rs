@@ -266,7 +266,7 @@ impl Transaction {
         {
             return Ok((self.replayed(native).await, header));
         }
-        match self.is_in_doubt && !self.token.as_ref().is_some_and(Token::can_reject) {
+        match self.is_in_doubt && self.token.is_none() {
             true => Err(Error::earlier_attempt_unknown(error.reason)),
             false => Err(error),
         }

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::capability::Capability;
 use hansa_node::endpoint::Address;
 use hansa_proto::v1::ReplyHeader;
 use tokio::time::Instant;
@@ -138,7 +137,7 @@ impl Writers {
             return Ok(committed);
         }
         let shared = Arc::clone(&mutation);
-        if mutation.table.is_regional || !native.node.allows(Capability::TransactionGroups) {
+        if mutation.table.is_regional {
             return writer.batches().commit(native, shared).await;
         }
         let (mut results, header) = sequence::commit(native, vec![shared]).await?;

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use crate::constraints::{Constraints, table_name};
 use crate::error::{Result, ensure, invalid};
-use crate::expression::legacy::{self, AttributeNames, Comparisons};
+use crate::expression::parameters::{self, AttributeNames, Comparisons};
 use crate::expression::{
     Condition, Names, Placeholders, Projection, bounded_names, bounded_values, check_styles,
 };
@@ -168,7 +168,7 @@ impl PageRequest {
                 text,
                 &mut placeholders,
             )?),
-            None => legacy::condition("keyConditions", self.key_conditions, &None)?,
+            None => parameters::condition("keyConditions", self.key_conditions, &None)?,
         };
         let filter = match &self.filter_expression {
             Some(text) => Some(Condition::parse(
@@ -176,11 +176,11 @@ impl PageRequest {
                 text,
                 &mut placeholders,
             )?),
-            None => legacy::condition(filter_path, legacy_filter, &self.conditional_operator)?,
+            None => parameters::condition(filter_path, legacy_filter, &self.conditional_operator)?,
         };
         let projection = match &self.projection_expression {
             Some(text) => Some(Projection::parse(text, &mut placeholders)?),
-            None => legacy::projection(self.attributes_to_get.as_ref())?,
+            None => parameters::projection(self.attributes_to_get.as_ref())?,
         };
         placeholders.check_all_used()?;
         let options = PageOptions {

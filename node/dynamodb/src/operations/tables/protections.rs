@@ -6,7 +6,6 @@ use futures_util::future::FutureExt as _;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
-use super::aws_settings::{check_storable, with_untaint_advice};
 use super::describe::{Named, required_name};
 use super::request::{Encryption, TableRequest};
 use crate::call::{Call, Response, without_nulls};
@@ -37,7 +36,7 @@ pub(super) async fn check_encryption(
             "Server-side encryption needs the cluster's encryption at rest, so nothing was changed: {problem}. Or remove \
              SSESpecification and KMSMasterKeyId from the request"
         ))),
-        None => check_storable(call, "Server-side encryption"),
+        None => Ok(()),
     }
 }
 
@@ -192,6 +191,16 @@ pub(in crate::operations) async fn update_backups(
     }
 }
 
+/// Extends the error of a request that Terraform sends after `CreateTable`. If that request fails, Terraform plans to replace the table.
+pub(super) fn with_untaint_advice(mut error: Error) -> Error {
+    error.message = format!(
+        "{}. If Terraform has just created the table, run `terraform untaint` on it, because the next run would otherwise delete the table \
+         with all items",
+        error.message.trim_end_matches('.')
+    );
+    error
+}
+
 /// Requires a backup of the keyspace that keeps at least `days`, if the request names a period.
 fn check_recovery(call: &Call<'_>, keyspace: &str, days: Option<i64>) -> Result<()> {
     let kept = call.service.protection.recovery_days(keyspace);
@@ -213,7 +222,7 @@ fn check_recovery(call: &Call<'_>, keyspace: &str, days: Option<i64>) -> Result<
              at least \"{days}d\", or omit the period"
         )));
     }
-    check_storable(call, "Point-in-time recovery")
+    Ok(())
 }
 
 /// Fails if the table would lose its point-in-time recovery by moving to another keyspace.
@@ -239,10 +248,7 @@ async fn set_recovery(call: &Call<'_>, name: &str, given: &Recovery) -> Result<T
         }
         let current = table.protections_in(call.region).recovery_days;
         let days = is_enabled.then_some(given.days.or(current).unwrap_or(RECOVERY_DAYS_MAX));
-        // Terraform disables the recovery of every new replica, which must not change the stored form before stored format 6.
-        if days != current {
-            table.protections_in_mut(call.region).recovery_days = days;
-        }
+        table.protections_in_mut(call.region).recovery_days = days;
         Ok(())
     };
     let (service, native) = (call.service, &call.native);

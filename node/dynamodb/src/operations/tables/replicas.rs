@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use futures_util::future::FutureExt as _;
 
 use super::create::check_keyspace;
+use super::protections;
 use super::request::{Replica, TableRequest, text};
-use super::{aws_settings, protections};
 use crate::call::Call;
 use crate::catalog::rows::{REGIONAL_KEYSPACE, Settings};
 use crate::error::{Error, Result, ensure, invalid};
@@ -108,7 +108,6 @@ pub(super) fn update(
                 add(call, table, replica, settings)?;
             }
             (None, Some(replica), None) => {
-                aws_settings::check_storable(call, "Changing a replica")?;
                 let region = text(&replica.region_name);
                 // Terraform changes the key of the table's own region in the same way.
                 ensure!(
@@ -179,8 +178,7 @@ fn add(call: &Call<'_>, table: &mut Table, replica: &Replica, settings: &Setting
         table.source_region = call.region.to_owned();
     }
     table.replicas.push(region.to_owned());
-    // Before stored format 6, a replica has no settings of its own, and its description shows that.
-    if aws_settings::are_storable(call) && table.has_replica_in(region) {
+    if table.has_replica_in(region) {
         let own = ReplicaSettings {
             tags: Some(BTreeMap::new()),
             ..ReplicaSettings::default()

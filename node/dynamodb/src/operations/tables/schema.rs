@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use hansa_consistency::capability::Capability;
 use hansa_node::endpoint::LocalNode;
 
 use super::request::{
@@ -233,7 +232,7 @@ fn apply_stream(table: &mut Table, given: &StreamSpecification, node: &LocalNode
                 is_enabled: true,
                 closed_ms: None,
                 is_postdated: is_future(created_ms, now_ms),
-                paged_from_ms: node.allows(Capability::EndpointRows).then_some(0),
+                paged_from_ms: Some(0),
             });
         }
     }

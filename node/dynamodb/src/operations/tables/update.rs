@@ -8,7 +8,7 @@ use super::create::settings;
 use super::describe::{self, Named, required_name};
 use super::request::{Action, IndexRequest, TableRequest, Throughput, Units, text};
 use super::schema::{self, Attributes};
-use super::{aws_settings, protections, replicas};
+use super::{protections, replicas};
 use crate::call::{Call, Response};
 use crate::constraints::Constraints;
 use crate::error::{
@@ -101,7 +101,7 @@ pub(in crate::operations) async fn update_table(
 ) -> Result<Response> {
     match apply_update(call, &request).await {
         Ok(table) => describe::changed(call, table).await,
-        Err(error) if request.adds_replica() => Err(aws_settings::with_untaint_advice(error)),
+        Err(error) if request.adds_replica() => Err(protections::with_untaint_advice(error)),
         Err(error) => Err(error),
     }
 }

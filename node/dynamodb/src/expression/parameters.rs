@@ -1,5 +1,5 @@
-//! The legacy parameters `Expected`, `KeyConditions`, `QueryFilter`, `ScanFilter`, `AttributeUpdates` and `AttributesToGet`. Their
-//! attribute names are never paths.
+//! The parameters `Expected`, `KeyConditions`, `QueryFilter`, `ScanFilter`, `AttributeUpdates` and `AttributesToGet`, which DynamoDB
+//! calls *legacy* parameters. Their attribute names are never paths.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
