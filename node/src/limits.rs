@@ -633,12 +633,12 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 /// replication delay.
 pub const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If this many consecutive reads of a cluster-wide setting return an older version than the node uses, the node checks whether the
+/// If this many consecutive reads of the access rules return an older version than the node uses, the node checks whether the
 /// replicas have lost the newer version, and if so writes it back.
-pub const DEFAULT_LEVELS_OLDER: u32 = 5;
+pub const ACCESS_OUTDATED_READS: u32 = 5;
 
-/// The most attempts at a change of default levels or access rules that conflicts with concurrent changes.
-pub const DEFAULT_LEVEL_ROUNDS: usize = 5;
+/// The most attempts at a change of the access rules that conflicts with concurrent changes.
+pub const ACCESS_CHANGE_ATTEMPTS: usize = 5;
 
 /// How long open requests may continue during shutdown before they are cut off.
 pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);

@@ -74,7 +74,6 @@ use self::streams::StreamState;
 pub(crate) use self::topology::Offer;
 use self::topology::TopologyState;
 use self::transactions::TransactionState;
-use crate::access::rules::Rules;
 use crate::defaults::DefaultLevels;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
@@ -180,8 +179,7 @@ impl Service {
     pub(crate) async fn run_background_tasks(self: Arc<Service>) {
         tokio::join!(
             Arc::clone(&self).keep_default_levels(),
-            Arc::clone(&self).poll_levels_of_format_1(),
-            Arc::clone(&self).poll_document::<Rules>(),
+            Arc::clone(&self).poll_rules(),
             Arc::clone(&self).confirm_rules_periodically(),
             Arc::clone(&self).write_audit_periodically(),
             Arc::clone(&self).run_members(),

@@ -675,21 +675,10 @@ async fn invalid_requests_are_rejected_at_once_and_change_nothing() {
         refuse(status),
         expect(Code::InvalidArgument, "LEVEL_NOT_SUPPORTED")
     );
-    // Strong scans need stored format 4, which this node's core does not have.
-    let scan = v1::ScanRequest {
-        keyspace: "profiles".to_owned(),
-        options: at(Level::Strong),
-        ..v1::ScanRequest::default()
-    };
-    let status = kv.scan(scan.clone()).await.unwrap_err();
-    assert_eq!(
-        refuse(status),
-        expect(Code::InvalidArgument, "LEVEL_NOT_SUPPORTED")
-    );
     let damaged = v1::ScanRequest {
+        keyspace: "profiles".to_owned(),
         page_token: "noise".into(),
-        options: None,
-        ..scan
+        ..v1::ScanRequest::default()
     };
     let status = kv.scan(damaged).await.unwrap_err();
     assert_eq!(

@@ -202,14 +202,14 @@ async fn conforms(mut way: Way) {
 #[tokio::test]
 async fn conformance_suite_passes_over_http() {
     let node = run(TOPOLOGY).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     conforms(Way::Http(serve(&node).await)).await;
 }
 
 #[tokio::test]
 async fn conformance_suite_passes_over_grpc() {
     let node = run(TOPOLOGY).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     conforms(Way::Grpc(Box::new(node.kv().await))).await;
 }
 

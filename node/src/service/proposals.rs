@@ -7,10 +7,10 @@
 //! Indexes and default levels share one field of the configuration, so a change of either must know the newest levels:
 //!
 //! - `proposals/levels.rs`: reading the default levels.
-//! - `proposals/format1.rs`: default levels in a cluster that has no configuration yet.
+//! - `proposals/migration.rs`: the default levels of stored format 1.
 
-mod format1;
 pub(super) mod levels;
+mod migration;
 
 use std::sync::Arc;
 

@@ -12,18 +12,18 @@
 //!
 //! 1. `security/needs.rs`: the permissions that a request for data needs.
 //! 2. `security/gate.rs`: the access and residency checks, and the permissions of all other calls.
-//! 3. `security/documents.rs`: versioned cluster-wide settings that every node polls and caches.
+//! 3. `security/register.rs`: the row that stores the access rules.
 //! 4. `security/rules.rs`: reading, changing and refreshing the access rules.
 //! 5. `security/audited.rs`: the events that go into the audit log.
 //! 6. `security/heard.rs`: the state that peers report, such as the version of their access rules.
 //! 7. `security/encrypted.rs`: encryption per data subject.
 
 pub(super) mod audited;
-pub(super) mod documents;
 pub(super) mod encrypted;
 pub(crate) mod gate;
 mod heard;
 pub(super) mod needs;
+mod register;
 mod rules;
 
 use std::path::Path;

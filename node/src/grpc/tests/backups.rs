@@ -1,7 +1,6 @@
 //! Reading shards and merging them back in through the admin service.
 
 use hansa_backup::log::RowState;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_proto::v1::admin_client::AdminClient;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -153,10 +152,7 @@ async fn shard_pages_omit_expired_values_elements_and_counters() {
     brief.keyspace = "brief-register".to_owned();
     kv.put(brief).await.unwrap();
     let add = update("brief-set", b"ada", Change::Add("secret".into()));
-    node.service.driver.format(FORMAT_3);
-    let accepted = async { while kv.update(add.clone()).await.is_err() {} };
-    let waited = tokio::time::timeout(Duration::from_secs(60), accepted).await;
-    waited.expect("the node accepts the write in format 3");
+    kv.update(add).await.unwrap();
     let increment = update("brief-counter", b"ada", Change::Increment(1));
     kv.update(increment).await.unwrap();
     let mut element = get("brief-set", b"ada");

@@ -244,7 +244,7 @@ async fn batch_write_routes_and_encrypts_each_item() {
 #[tokio::test]
 async fn batch_write_keeps_indexed_values_unique() {
     let node = start().await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     let spec = json!({"match": [{"source": "value", "type": "string"}], "unique": true});
     node.create_index("locks", "value", spec).await;
     let items = json!([{"key": "a", "put": "same"}, {"key": "b", "put": "same"}, {"key": "c", "put": "other"}]);

@@ -1,8 +1,6 @@
 //! Tests `Kv.Clear` on a set that is too large for one page, and the time to live of counters and sets. The conformance suite in
 //! `http/tests/` covers the other cases of `Kv.Clear`.
 
-use hansa_consistency::configuration::FORMAT_3;
-
 use super::*;
 
 #[tokio::test]
@@ -47,13 +45,6 @@ async fn counters_and_elements_get_the_time_to_live_of_their_keyspace() {
     let node = run(&topology).await;
     let mut kv = node.kv().await;
     let increment = update("stock", b"tea", Change::Increment(2));
-    let early = kv.update(increment.clone()).await.unwrap_err();
-    assert!(early.message().contains("stored format 3"), "{early}");
-
-    node.service.driver.format(FORMAT_3);
-    let accepted = async { while kv.update(increment.clone()).await.is_err() {} };
-    let waited = tokio::time::timeout(Duration::from_secs(60), accepted).await;
-    waited.expect("the node accepts the write in format 3");
     let add = update("carts", b"ada", Change::Add("tea".into()));
     let contains = v1::GetRequest {
         element: Some("tea".into()),

@@ -1,7 +1,8 @@
 //! Tests the default consistency levels that operators set for keyspaces, and *drained* nodes, which an operator has told to stop serving
 //! clients.
 
-use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::key::{KeyspaceId, Row};
+use hansa_consistency::request;
 use hansa_proto::v1::admin_client::AdminClient;
 
 use super::*;
@@ -32,6 +33,7 @@ async fn reached(node: &Running, keyspace: &str) -> Level {
 #[tokio::test]
 async fn default_level_takes_effect_at_once_and_can_be_reset() {
     let node = run(ALONE).await;
+    node.follow_configurations();
     let mut admin = admin(&node).await;
     assert_eq!(reached(&node, "profiles").await, Level::Eventual);
     let chosen = admin.set_default_level(choice("profiles", "strong", Some(0)));
@@ -80,6 +82,7 @@ async fn after_all(node: &Running) -> u64 {
 #[tokio::test]
 async fn retried_write_without_a_level_is_accepted_only_if_the_default_is_unchanged() {
     let node = run(ALONE).await;
+    node.follow_configurations();
     let mut kv = node.kv().await;
     let issued_hlc = after_all(&node).await;
     let repeated = |seq: u32, first_node: &str, first_level: Level, issued_hlc: u64| {
@@ -141,32 +144,42 @@ async fn drained_node_rejects_clients_and_stays_healthy() {
     kv.get(get("profiles", b"key")).await.unwrap();
 }
 
+fn two_strong_keyspaces() -> Chosen {
+    let strong = Some(request::Level::Strong);
+    Chosen::default()
+        .with("profiles", strong)
+        .with("stock", strong)
+}
+
+/// Checks that the first change builds on [`two_strong_keyspaces`].
+async fn check_first_change(node: &Running) {
+    node.follow_configurations();
+    let mut admin = admin(node).await;
+    let chosen = admin.set_default_level(choice("stock", "", Some(2))).await;
+    assert_eq!(chosen.unwrap().into_inner().version, 3);
+    let stored = Chosen::from_bytes(&node.service.configuration().unwrap().default_levels);
+    assert_eq!(stored, Ok(two_strong_keyspaces().with("stock", None)));
+    assert_eq!(reached(node, "profiles").await, Level::Strong);
+}
+
+#[tokio::test]
+async fn first_configuration_imports_the_default_levels_of_stored_format_1() {
+    let node = run(ALONE).await;
+    let row = Row::new(KeyspaceId::SYSTEM, 1, b"default-levels", b"", None).unwrap();
+    let put = request::Command::Put(row, two_strong_keyspaces().to_bytes().into());
+    let driver = &node.service.driver;
+    let deadline = driver.monotonic() + Duration::from_secs(60);
+    let write = crate::driver::plain(put, request::Level::Strong, 0, deadline);
+    driver.submit(write).await.unwrap();
+    check_first_change(&node).await;
+}
+
 #[tokio::test]
 async fn default_levels_are_restored_from_the_local_copy_if_the_cluster_has_lost_them() {
     let node = run(ALONE).await;
-    let strong = Some(hansa_consistency::request::Level::Strong);
-    let known = Chosen::default()
-        .with("profiles", strong)
-        .with("stock", strong);
-    node.service
-        .default_levels()
-        .take(&known, || node.service.hlc())
+    let levels = node.service.default_levels();
+    levels
+        .take(&two_strong_keyspaces(), || node.service.hlc())
         .unwrap();
-    let register = || async {
-        let read = node.service.document::<Chosen>(
-            hansa_consistency::request::Level::Strong,
-            Duration::from_secs(5),
-        );
-        read.await.unwrap().0
-    };
-    assert_eq!(register().await.version, 0);
-    node.service.write_back::<Chosen>().await.unwrap();
-    assert_eq!(register().await, known);
-    // The next change builds on the restored version 2, and so gets version 3.
-    let chosen = admin(&node)
-        .await
-        .set_default_level(choice("stock", "", Some(2)))
-        .await;
-    assert_eq!(chosen.unwrap().into_inner().version, 3);
-    assert_eq!(register().await.level("profiles"), strong);
+    check_first_change(&node).await;
 }

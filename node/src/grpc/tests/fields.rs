@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use hansa_consistency::changes::Cursor;
-use hansa_consistency::configuration::FORMAT_3;
 use hansa_consistency::key::{Field, FieldType};
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
@@ -647,7 +646,7 @@ async fn no_call_reveals_a_hidden_field() {
         &client.prepare("get", register(json!({}))).await
     ));
 
-    client.node.allow_indexes().await;
+    client.node.allow_indexes();
     for (keyspace, name, source) in [
         ("profiles", "town", "/town"),
         ("profiles", "email", "/email"),
@@ -705,8 +704,6 @@ async fn no_call_reveals_a_hidden_field() {
 #[tokio::test]
 async fn page_tokens_and_cursors_skip_hidden_fields() {
     let client = Client::start().await;
-    // Descending scans need stored format 3. The driver handles this event before the writes below.
-    client.node.service.driver.format(FORMAT_3);
     // One read of a scan ends inside each of these sets.
     for name in ["friends", "visitors"] {
         for number in 0..300 {

@@ -21,7 +21,7 @@ type Outcome = Result<v1::TransactReply, Box<v1::Error>>;
 
 async fn start() -> Running {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}{USERS}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     node
 }
 

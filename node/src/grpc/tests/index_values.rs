@@ -25,7 +25,7 @@ const NAN: &str = r#"{"email":"ada","score":NaN}"#;
 async fn start() -> Running {
     let users = "[[keyspaces]]\nname = \"users\"\ntype = \"register\"\nmixing = \"strong_only\"";
     let node = run(&format!("{ALONE}\n{users}\nshards = {SHARDS}\n")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     node
 }
 

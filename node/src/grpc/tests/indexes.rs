@@ -26,11 +26,9 @@ encrypted_by = "people"
 "#;
 
 impl Running {
-    /// Switches to the newest stored format, and from now on applies each configuration and maintains unique indexes, as a whole node does.
-    pub(crate) async fn allow_indexes(&self) {
+    /// From now on applies each configuration, as a whole node does.
+    pub(super) fn follow_configurations(&self) {
         let (service, mut driver) = (Arc::clone(&self.service), self.service.driver.clone());
-        driver.format(crate::format::CURRENT);
-        while !driver.status().may_configure && driver.next_status().await {}
         tokio::spawn(async move {
             while driver.next_status().await {
                 let known = service.configuration().map_or(0, |it| it.version);
@@ -40,6 +38,12 @@ impl Running {
                 }
             }
         });
+    }
+
+    /// Switches to the newest stored format, and from now on applies each configuration and maintains unique indexes.
+    pub(crate) fn allow_indexes(&self) {
+        self.service.driver.format(crate::format::CURRENT);
+        self.follow_configurations();
         let service = Arc::clone(&self.service);
         tokio::spawn(async move {
             tokio::join!(
@@ -120,7 +124,7 @@ fn field(source: &str) -> Value {
 #[tokio::test]
 async fn index_queries_follow_parts_grants_and_erasures() {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     for key in ["fr/1", "fr/2", "de/1", "de/2"] {
         for keyspace in ["profiles", "patients"] {
             let put = json!({"keyspace": keyspace, "key": key, "value": "same"});

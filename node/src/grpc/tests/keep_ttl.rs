@@ -23,7 +23,7 @@ encrypted_by = "people"
 #[tokio::test]
 async fn unique_and_encrypted_writes_keep_the_expiry() {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     let spec = json!({"match": [{"source": "/email", "type": "string"}], "unique": true});
     node.create_index("users", "email", spec).await;
     let value = |email: &str| json!({"email": email}).to_string();
@@ -58,7 +58,7 @@ async fn unique_and_encrypted_writes_keep_the_expiry() {
 #[tokio::test]
 async fn touch_is_rejected_for_unique_and_encrypted_rows() {
     let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     let touch = async |keyspace: &str| {
         let request = json!({"keyspace": keyspace, "key": "ada", "ttl_ms": 600_000, "options": {"level": "strong"}});
         call(&node, "touch", &request).await

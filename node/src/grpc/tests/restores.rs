@@ -21,7 +21,7 @@ const TO_MS: u64 = 1_000_000_000_000;
 
 async fn start() -> Running {
     let node = run(ALONE).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     node
 }
 

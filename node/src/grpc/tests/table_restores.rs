@@ -2,7 +2,6 @@
 
 use hansa_backup::page::PageBuilder;
 use hansa_backup::tables::CATALOG;
-use hansa_consistency::configuration::FORMAT_4;
 use hansa_consistency::key::{ClusterId, RowParts};
 use hansa_consistency::value::State;
 use hansa_consistency::version::{Ballot, Stamp, Tag};
@@ -18,9 +17,7 @@ async fn start() -> Running {
     let catalog = format!(
         "[[keyspaces]]\nname = '{CATALOG}'\ntype = 'register'\nmixing = 'strong_only'\nshards = 1\n"
     );
-    let node = run(&format!("{ALONE}{catalog}")).await;
-    node.service.driver.format(FORMAT_4);
-    node
+    run(&format!("{ALONE}{catalog}")).await
 }
 
 async fn write(node: &Running, keyspace: &str, key: &str, sort: &str, value: &str) {

@@ -29,7 +29,7 @@ shards = 1
 
 async fn start() -> Running {
     let node = run(&format!("{ALONE}{USERS}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     node
 }
 

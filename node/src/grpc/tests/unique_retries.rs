@@ -16,7 +16,7 @@ shards = 1
 #[tokio::test]
 async fn a_retried_unique_write_returns_its_own_etag() {
     let node = run(&format!("{ALONE}{USERS}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     let spec = json!({"match": [{"source": "/email", "type": "string"}], "unique": true});
     node.create_index("users", "email", spec).await;
     let mut kv = node.kv().await;
@@ -87,7 +87,7 @@ async fn a_retried_unique_write_returns_its_own_etag() {
 #[tokio::test]
 async fn a_retry_finds_a_plain_first_attempt_from_before_the_index() {
     let node = run(&format!("{ALONE}{USERS}")).await;
-    node.allow_indexes().await;
+    node.allow_indexes();
     let mut kv = node.kv().await;
     let put = |key: &'static str, email: &str, request_id| v1::PutRequest {
         keyspace: "users".into(),

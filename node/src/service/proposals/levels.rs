@@ -18,7 +18,7 @@ impl Service {
             Some(decided) => decided?,
             None => self.levels_of_format_1().await?,
         };
-        // This node may have read newer levels from the register before it learned of the first configuration.
+        // This node's copy can be newer if it is from the register of stored format 1.
         let own = self
             .blocking(|service| service.default_levels().chosen())
             .await?;

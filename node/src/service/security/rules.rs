@@ -1,17 +1,14 @@
 //! Serves `Security.Access` and `Security.SetAccess`, and keeps the node's copy of the access rules current.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_consistency::capability::Capability;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::request::{Level, Reason};
 use hansa_proto::v1;
 use tokio::time::{sleep, timeout};
 
-use super::documents::Document;
 use crate::access::rules::Rules;
 use crate::access::{Denial, Principal};
 use crate::cipher::sha256;
@@ -42,40 +39,6 @@ fn parse_requested(json: &str) -> Result<Rules, String> {
     match rules.to_json().len() > 2 * ACCESS_BYTES_MAX {
         true => Err(too_large()),
         false => Ok(rules),
-    }
-}
-
-impl Document for Rules {
-    const KEY: &str = "access";
-
-    fn version(&self) -> u64 {
-        self.version
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Rules, String> {
-        Rules::from_json(bytes)
-    }
-
-    fn encode(&self) -> Bytes {
-        self.to_json().into()
-    }
-
-    fn applied(service: &Service) -> u64 {
-        service.security.access.version().unwrap_or(0)
-    }
-
-    fn known(service: &Service) -> Rules {
-        service.security.access.rules().unwrap_or_default()
-    }
-
-    fn take(&self, service: &Service) -> io::Result<()> {
-        service.security.access.take(self)
-    }
-
-    /// A node trusts a read from a single replica only if it already has rules to compare the result with. A replica with a new disk may
-    /// have no rules or outdated rules, so a node without rules must read from a majority.
-    fn accepts_single_replica_read(&self, service: &Service) -> bool {
-        self.version > 0 && !service.lacks_rules()
     }
 }
 
@@ -128,14 +91,14 @@ impl Service {
     async fn confirm_rules(self: &Arc<Service>) -> Result<(), Failure> {
         let began = self.driver.monotonic();
         let (found, _) = self
-            .document::<Rules>(Level::Strong, wire::budget(0, None)?)
+            .read_rules(Level::Strong, wire::budget(0, None)?)
             .await?;
-        // A peer has reported newer rules than the register that stores them (`documents.rs`) holds, so all replicas of the register may
+        // A peer has reported newer rules than the register that stores them (`register.rs`) holds, so all replicas of the register may
         // have lost their disks. Keep waiting, because that peer will write its rules back.
         if self.lacks_rules() && found.version < self.security.heard.newest_rules() {
             return Err(Denial::Unknown.into());
         }
-        let is_durable = self.take_over(found).await;
+        let is_durable = self.take_rules(found).await;
         self.security.access.confirm(began);
         let message = "this node is enforcing the current access rules but could not save them \
                        to disk; after a restart, it may use older rules";
@@ -151,7 +114,7 @@ impl Service {
         if request.newest || self.lacks_rules() {
             self.confirm_rules().await?;
         }
-        Ok(reply(&Rules::known(self)))
+        Ok(reply(&self.applied_rules()))
     }
 
     pub(crate) async fn set_access(
@@ -198,7 +161,7 @@ impl Service {
             "set_access",
             None,
             about,
-            self.change_document(change),
+            self.change_rules(change),
         );
         Ok(reply(&changed.await?))
     }

@@ -1,7 +1,5 @@
 //! `Admin.SetDefaultLevel`: stores the keyspaces' default consistency levels in the cluster configuration, and applies them. The
-//! *configuration* is the versioned metadata that all nodes agree on. A cluster has none until all nodes read version 2 of the on-disk
-//! format (*stored format 2*). Until then, the levels are stored in a *register* instead: one row that is written at level strong
-//! (`proposals/format1.rs`).
+//! *configuration* is the versioned metadata that all nodes agree on.
 
 use std::sync::Arc;
 
@@ -14,10 +12,10 @@ use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::health::is_site_id;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
-use crate::service::Service;
 use crate::service::indexes::Catalog;
 use crate::service::proposals::levels::levels_in;
 use crate::service::proposals::{ChangeTurn, undecided};
+use crate::service::{Service, now};
 use crate::settings::{Names, level_from};
 use crate::wire::Target;
 
@@ -35,29 +33,15 @@ impl Service {
             &request.level,
         )?;
         let about = level.map_or("topology", Level::name).to_owned();
-        let set = |newest: Chosen| match newest.level(&request.keyspace) == level {
-            true => Ok(newest),
-            false => {
+        let change = |newest: Chosen| match request.if_version {
+            Some(version) if version != newest.version => Err(changed(newest.version)),
+            _ if newest.level(&request.keyspace) == level => Ok(newest),
+            _ => {
                 let next = newest.with(&request.keyspace, level);
                 Ok(next.without_unknown_keyspaces(&self.names()))
             }
         };
-        let change = |newest: Chosen| match request.if_version {
-            Some(version) if version != newest.version => Err(changed(newest.version)),
-            _ => set(newest),
-        };
-        let chosen = async {
-            if self.configuration().is_some() || self.check_can_configure().is_ok() {
-                return self.change_levels(change).await;
-            }
-            let chosen = self.change_document(change).await?;
-            match self.driver.status().configuration {
-                // The first configuration was created meanwhile, and may have copied the levels from the register before this change.
-                // Repeat the change in the configuration.
-                Some(_) => self.change_levels(set).await,
-                None => Ok(chosen),
-            }
-        };
+        let chosen = self.change_levels(change);
         let version = self
             .recorded(
                 principal,
@@ -141,22 +125,30 @@ impl Service {
     /// Applies the default levels of a configuration, unless the node knows newer ones.
     pub(super) async fn take_decided_levels(self: &Arc<Service>, version: &Configuration) {
         match levels_in(version) {
-            Some(Ok(decided)) => drop(self.take_over(decided).await),
+            Some(Ok(decided)) => self.take_levels(decided).await,
             Some(Err(Failure { message, .. })) => tracing::error!(message),
             None => {}
         }
     }
 
+    /// Applies these levels unless the node has newer ones, and saves them to disk.
+    async fn take_levels(self: &Arc<Service>, levels: Chosen) {
+        let take = move |it: &Service| it.default_levels().take(&levels, || now(&it.driver));
+        if let Ok(Err(error)) = self.blocking(take).await {
+            tracing::warn!(%error, "cannot save the default levels to disk; after a restart, this node may briefly use older levels");
+        }
+    }
+
     /// Periodically stores the default levels in the configuration if it lacks them or has older ones than this node. Runs until the future
-    /// is dropped. As a side effect, the node with the lowest ID creates the first configuration as soon as all nodes read stored format 2.
-    pub async fn keep_default_levels(self: Arc<Service>) {
+    /// is dropped. As a side effect, the node with the lowest ID creates the first configuration as soon as all regions are up.
+    pub(in crate::service) async fn keep_default_levels(self: Arc<Service>) {
         loop {
             tokio::time::sleep(DEFAULT_LEVELS_INTERVAL).await;
             let is_due = match self.configuration().as_deref().and_then(levels_in) {
                 Some(Ok(decided)) if decided.version < self.default_levels().version() => true,
                 Some(Ok(decided)) => {
                     // Apply the levels again, because an earlier attempt to save them to disk may have failed.
-                    self.take_over(decided).await;
+                    self.take_levels(decided).await;
                     false
                 }
                 Some(Err(_)) => false,
