@@ -88,8 +88,6 @@ pub struct Health {
     has_majority: bool,
     /// Whether every voter reports that its disk does not accept writes.
     rejects_all_writes: bool,
-    /// Whether `narrowest` covers all keyspaces, so that regions that vote on none of them do not matter.
-    knows_all_keyspaces: bool,
 }
 
 impl Health {
@@ -131,7 +129,7 @@ impl Health {
         let keyspaces = membership
             .newest
             .filter(|_| !is_site)
-            .map(|it| voting_regions(it, &members, &regions_up(&current)));
+            .map(|it| voting_regions(it, &members));
         let keyspaces = keyspaces.unwrap_or_default();
         // Without a majority of regions, one finding covers all keyspaces.
         for (keyspace, all, up) in keyspaces
@@ -163,9 +161,6 @@ impl Health {
         Health {
             has_majority,
             rejects_all_writes: !current.is_empty() && all_voters.copied().all(has_disk_trouble),
-            knows_all_keyspaces: membership
-                .newest
-                .is_some_and(|it| it.keyspaces.iter().any(|it| it.quorum.is_some())),
             narrowest: keyspaces
                 .into_iter()
                 .min_by_key(|(_, all, up)| (spare(*all, *up), *all)),
@@ -186,11 +181,10 @@ impl Health {
 
     /// The number of regions that can fail before strong requests are rejected, or `None` if they are already rejected.
     pub fn spare_regions(&self) -> Option<usize> {
-        let of_all = spare(self.regions, self.regions_up);
+        // Regions that vote on no keyspace do not matter.
         let fewest = match &self.narrowest {
-            Some((_, all, up)) if self.knows_all_keyspaces => spare(*all, *up),
-            Some((_, all, up)) => spare(*all, *up).min(of_all),
-            None => of_all,
+            Some((_, all, up)) => spare(*all, *up),
+            None => spare(self.regions, self.regions_up),
         };
         fewest.filter(|_| self.has_majority)
     }
@@ -238,11 +232,7 @@ impl Health {
 }
 
 /// Returns each keyspace with the number of its voting regions, and the number of those that are up.
-fn voting_regions(
-    newest: &StatusReply,
-    members: &[&StatusReply],
-    regions: &BTreeMap<&str, bool>,
-) -> Vec<(String, usize, usize)> {
+fn voting_regions(newest: &StatusReply, members: &[&StatusReply]) -> Vec<(String, usize, usize)> {
     // Ignore the nodes that are cut off from a keyspace's quorum, unless all are. Among the others, the worst view counts, because a broken
     // link between two regions makes both depend on a third.
     let rank = |count: &Option<(usize, usize)>| {
@@ -260,17 +250,8 @@ fn voting_regions(
         *known = std::cmp::max_by_key(count, *known, rank);
     }
     let count = |it: &KeyspaceStatus| {
-        // Versions up to 0.2.0 report only the voting regions, and only if there are also read-only regions.
-        let up = it
-            .voting_regions
-            .iter()
-            .filter(|it| regions.get(it.as_str()) == Some(&true));
-        let (all, up) = best
-            .get(&it.keyspace)
-            .copied()
-            .flatten()
-            .unwrap_or((it.voting_regions.len(), up.count()));
-        (all > 0).then(|| (it.keyspace.clone(), all, up))
+        let (all, up) = (*best.get(&it.keyspace)?)?;
+        Some((it.keyspace.clone(), all, up))
     };
     newest.keyspaces.iter().filter_map(count).collect()
 }

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use hansa_proto::v1::{IndexField, IndexInfo, IndexSpec};
+use hansa_proto::v1::{AwaitedNode, IndexField, IndexInfo, IndexSpec};
 use serde::{Deserialize, Serialize};
 
 /// How long a restore waits for the checks of unique indexes. A check waits for unreachable nodes, so it can take any time.
@@ -237,22 +237,8 @@ pub fn unconfirmed(mut listed: Vec<IndexInfo>, keyspaces: &[String]) -> Vec<Inde
 
 /// The nodes for which the check of a unique index waits, each with its region and the reason. `None` if the check does not wait.
 pub fn awaited(info: &IndexInfo) -> Option<String> {
-    let describe = |name: &String| {
-        if let Some(node) = info.awaited.iter().find(|it| it.node == *name) {
-            return format!("{name} ({})", node.message);
-        }
-        // Version 0.3.0 sends only the names.
-        let Some(node) = info.nodes.iter().find(|it| it.node == *name) else {
-            return name.clone();
-        };
-        // A node that reports its shards together with an error does respond.
-        let reason = match node.error.is_empty() || node.shards > 0 {
-            true => "its earlier writes have not arrived everywhere".to_owned(),
-            false => format!("down or cut off: {}", node.error),
-        };
-        format!("{name} in region {} ({reason})", node.region)
-    };
-    let nodes: Vec<String> = info.waiting_for.iter().map(describe).collect();
+    let describe = |it: &AwaitedNode| format!("{} ({})", it.node, it.message);
+    let nodes: Vec<String> = info.awaited.iter().map(describe).collect();
     (!nodes.is_empty()).then(|| nodes.join(", "))
 }
 
@@ -407,23 +393,16 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_names_each_node_with_its_region_and_the_reason() {
-        let node = |node: &str, region: &str, error: &str| IndexNode {
+    fn a_wait_names_each_node_with_the_reason() {
+        let node = |(node, message): (&str, &str)| AwaitedNode {
             node: node.to_owned(),
-            region: region.to_owned(),
-            error: error.to_owned(),
-            ..IndexNode::default()
+            message: message.to_owned(),
+            ..AwaitedNode::default()
         };
-        let mut info = IndexInfo {
-            nodes: vec![node("n1", "eu", ""), node("n2", "us", "UNREACHABLE")],
-            ..IndexInfo::default()
-        };
+        let mut info = IndexInfo::default();
         assert_eq!(awaited(&info), None);
-        info.waiting_for = ["n1", "n2", "n3"].map(str::to_owned).to_vec();
-        assert_eq!(
-            awaited(&info).unwrap(),
-            "n1 in region eu (its earlier writes have not arrived everywhere), n2 in region us (down or cut off: UNREACHABLE), n3"
-        );
+        info.awaited = [("n1", "is sending"), ("n2", "is down")].map(node).to_vec();
+        assert_eq!(awaited(&info).unwrap(), "n1 (is sending), n2 (is down)");
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(super) fn warnings(newest: &StatusReply, replies: &[&StatusReply]) -> Vec<St
             warnings.push(format!("region {region} is down or unreachable"));
             continue;
         }
-        // The region has no zones, or the node's version does not report the zones of its peers.
+        // The region has no zones.
         if zones.keys().any(|it| it.is_empty()) {
             continue;
         }

@@ -62,16 +62,10 @@ impl<'a> Membership<'a> {
         let replies: Vec<&StatusReply> = replies.collect();
         let candidates = replies.iter().copied().filter(|it| !it.removed);
         // Rank the replies to find the newest configuration. Nodes in the state `asking` rank lowest, because a node that has not been
-        // added yet stays in that state and reports its own topology file. The number of peers breaks ties, because version 0.1.0 reports
-        // neither its configuration version nor its removal, and the only sign of its removal is that it lists no peers.
+        // added yet stays in that state and reports its own topology file.
         let rank = |it: &StatusReply| {
             let is_admitted = it.standing() != Standing::Asking;
-            (
-                is_admitted,
-                it.epoch,
-                it.configuration_version,
-                it.peers.len(),
-            )
+            (is_admitted, it.epoch, it.configuration_version)
         };
         let newest = candidates.clone().max_by_key(|it| rank(it));
         let mut members = NodesByName::new();

@@ -75,7 +75,6 @@ fn a_problem_of_cluster_time_is_reported_once_and_by_a_node_with_a_majority() {
     let jumped = [
         timed(says(0, &[1, 2]), "jumped, 59 minutes left"),
         timed(says(1, &[0, 2]), "jumped, 58 minutes left"),
-        // An older version does not report cluster time.
         says(2, &[0, 1]),
     ];
     let expected = (Severity::Warning, "jumped, 58 minutes left".to_owned());
@@ -316,20 +315,13 @@ fn a_removed_node_does_not_count_as_a_voter_even_if_it_is_unaware_of_its_removal
     member.peers.truncate(1);
     member.epoch = 2;
     let unaware = says(2, &[]).1.unwrap();
-    let released = StatusReply {
+    let aware = StatusReply {
         epoch: 2,
         peers: Vec::new(),
+        removed: true,
         ..unaware.clone()
     };
-    let aware = StatusReply {
-        removed: true,
-        ..released.clone()
-    };
-    for (reply, role) in [
-        (aware, Role::Removed),
-        (released, Role::Unlisted),
-        (unaware, Role::Unlisted),
-    ] {
+    for (reply, role) in [(aware, Role::Removed), (unaware, Role::Unlisted)] {
         let membership = Membership::of([&member, &reply].into_iter());
         assert_eq!(membership.role_of(&reply), role);
         let answers = [member.clone(), reply].map(|it| (it.node.clone(), Ok(it)));

@@ -13,7 +13,7 @@ use crate::disk::DiskSpace;
 use crate::failure::Failure;
 use crate::health::{Answer, Health, LAG_WARNING, Membership};
 use crate::service::Service;
-use crate::service::base::reports::{NOT_SERVED, ReportParts};
+use crate::service::base::reports::ReportParts;
 use crate::settings::memory;
 
 impl Service {
@@ -88,10 +88,8 @@ impl Service {
 /// Derives the cluster's health and the state of each node from the reports.
 fn evaluate(mut reports: Vec<v1::NodeReport>) -> v1::CheckReply {
     reports.sort_by(|a, b| (&a.region, &a.node).cmp(&(&b.region, &b.node)));
-    // Omit nodes of an older version, which send no report, so that they do not count as failed. The other nodes' reports say whether
-    // they are up.
-    let queried = reports.iter().filter(|it| it.error != NOT_SERVED);
-    let answers: Vec<Answer> = queried
+    let answers: Vec<Answer> = reports
+        .iter()
         .map(|it| {
             (
                 it.node.clone(),
@@ -166,17 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn check_counts_a_node_of_an_older_version_as_up() {
-        let reply = evaluate(reports(NOT_SERVED));
-        assert_eq!((reply.severity.as_str(), reply.nodes_up), ("ok", 2));
-        let states: Vec<_> = reply.reports.iter().map(|it| it.state.as_str()).collect();
-        assert_eq!(states, ["voting", ""]);
-    }
-
-    #[test]
     fn check_warns_about_a_node_that_does_not_send_its_report() {
         let reply = evaluate(reports("DEADLINE_EXCEEDED"));
         assert_eq!(reply.severity, "warning");
+        let states: Vec<_> = reply.reports.iter().map(|it| it.state.as_str()).collect();
+        assert_eq!(states, ["voting", ""]);
         assert_eq!(
             reply.findings[0].message,
             "b is not responding: DEADLINE_EXCEEDED"

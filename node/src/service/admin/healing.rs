@@ -61,8 +61,7 @@ fn needs(names: &Names, node: NodeId, peer: NodeId) -> bool {
     names.under_way().is_some() || topology.shards().any(is_shared)
 }
 
-/// Describes the peers that prevent a node from discarding these shards. A peer of an older version does not report the state of its
-/// files, and is assumed to be intact.
+/// Describes the peers that prevent a node from discarding these shards.
 fn obstacles(
     topology: &Topology,
     shards: &BTreeSet<ShardId>,

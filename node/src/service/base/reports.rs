@@ -8,7 +8,6 @@ use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
-use tonic::Code;
 
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::service::Service;
@@ -21,9 +20,6 @@ const REUSED_FOR: Duration = Duration::from_secs(1);
 
 /// The error of a peer that this node cannot call.
 pub(in crate::service) const UNREACHABLE: &str = "UNREACHABLE";
-
-/// The error of a peer whose version does not send reports.
-pub(in crate::service) const NOT_SERVED: &str = "NOT_SERVED";
 
 /// Selects the optional parts of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,7 +96,6 @@ impl Service {
         };
         match timeout(REPORT_WITHIN, client.report(request)).await {
             Ok(Ok(report)) => report.into_inner(),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => without_report(NOT_SERVED),
             Ok(Err(_)) => without_report(UNREACHABLE),
             Err(_) => without_report("DEADLINE_EXCEEDED"),
         }

@@ -84,10 +84,6 @@ fn explain(
     let describe = |node: NodeId| {
         let (reason, problem) = match progress.get(&node) {
             None | Some(Err(_)) => (UNREACHABLE, "is not responding"),
-            Some(Ok(it)) if it.is_old_version => (
-                "NEEDS_UPGRADE",
-                "must be upgraded to version 0.4.0 or later",
-            ),
             Some(Ok(it)) if it.unchecked_rows(keyspace) > 0 => {
                 ("CHECKING_ROWS", "is checking rows that have arrived late")
             }
@@ -220,7 +216,6 @@ mod tests {
             reason(|it| it.error = "DEADLINE_EXCEEDED".into()),
             UNREACHABLE
         );
-        assert_eq!(reason(|it| it.catalog_version = None), "NEEDS_UPGRADE");
         let sending = |it: &mut v1::NodeReport| {
             let report = BarrierReport {
                 missing_writers: vec![NodeId(0)],

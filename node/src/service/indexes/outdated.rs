@@ -23,7 +23,7 @@ use crate::service::base::reports::ReportParts;
 /// The pause before a write is planned again under the same catalog. A forwarded write can be rejected although its catalog is current.
 const REPLAN_PAUSE: Duration = Duration::from_millis(20);
 
-/// The longest wait for the peers to apply a new catalog. It passes only if a peer is very slow, or is too old to report its catalog.
+/// The longest wait for the peers to apply a new catalog. It passes only if a peer is very slow.
 const PEERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The pause between two requests for a peer's catalog version.

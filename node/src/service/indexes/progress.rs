@@ -26,8 +26,6 @@ pub(super) struct NodeProgress {
     /// By keyspace number and index number.
     indexes: BTreeMap<(u32, u32), v1::IndexProgress>,
     pub(super) barriers: BarrierReports,
-    /// Whether the node's version is too old to have barriers.
-    pub(super) is_old_version: bool,
 }
 
 /// The progress of each node, or the reason why it is unknown.
@@ -40,7 +38,6 @@ impl NodeProgress {
         NodeProgress {
             indexes: report.indexes.iter().map(keyed).collect(),
             barriers: barriers.filter_map(barrier_from_wire).collect(),
-            is_old_version: report.catalog_version.is_none(),
         }
     }
 
@@ -145,13 +142,12 @@ impl Service {
                 shards: it.shards as u32,
                 complete_shards: it.complete_shards as u32,
                 backfilled_rows: it.backfilled_rows,
-                // Version 0.3.0 has no barrier, so it must not run the first check.
-                enforced: queued.is_none() && unique.is_some_and(|it| it.is_fenced()),
                 checked_rows: self.checked_rows(it.id),
                 unchecked_rows: queued.copied().unwrap_or(0),
                 check_round: unique.map_or(0, |it| it.round),
                 lacks_consent: conflict == Some(Conflict::NoConsent),
                 too_long: conflict == Some(Conflict::TooLong),
+                ..v1::IndexProgress::default()
             }
         };
         let indexes = all.into_iter().map(to_wire).collect();

@@ -192,7 +192,6 @@ impl Service {
                 current != Step::Values(keyspace, node),
                 node != self.node,
                 !self.is_peer_reachable(node),
-                !self.can_peer_scan_values(node),
             )
         })
     }
@@ -201,10 +200,6 @@ impl Service {
         let status = self.driver.status();
         let mut peers = status.peers.iter();
         peers.any(|it| it.node == node && it.reachable)
-    }
-
-    fn can_peer_scan_values(&self, node: NodeId) -> bool {
-        self.heard().of(node).is_some_and(|it| it.checks_values)
     }
 
     async fn verify_index_on(
@@ -220,10 +215,6 @@ impl Service {
         let Some(channel) = self.neighbours().get(node).filter(|_| is_reachable) else {
             return unchecked(UNREACHABLE);
         };
-        // An older version would compare its entries instead.
-        if page.values && !self.can_peer_scan_values(node) {
-            return unchecked("NOT_SERVED");
-        }
         let reply = PeerClient::new(channel).verify_index(page).await;
         reply.map_or_else(|_| unchecked(UNREACHABLE), tonic::Response::into_inner)
     }

@@ -74,6 +74,7 @@ impl Service {
             uses_sled: self.security.safeguards.engine == Engine::Sled,
             backed_up_keyspaces: backups.keys().copied().collect(),
             backup_keep_days: backups.values().copied().collect(),
+            // Version 0.5.0 requires this field before it lets a peer scan values.
             checks_values: true,
             format_version: self.greeting().map_or(0, |it| it.announced_format().into()),
         }

@@ -13,7 +13,6 @@ use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use crate::failure::Failure;
 use crate::limits::{APPLY_WITHIN, STATUS_INTERVAL};
@@ -101,9 +100,7 @@ impl Service {
         .await
         {
             Ok(Ok(reply)) => reply.into_inner().busy,
-            // A version without this call does not have transactions either.
-            Ok(Err(status)) => status.code() != Code::Unimplemented,
-            Err(_) => true,
+            Ok(Err(_)) | Err(_) => true,
         }
     }
 

@@ -19,12 +19,11 @@ pub(in crate::service::indexes) struct Uniqueness {
     pub(in crate::service::indexes) round: u32,
     /// The result of the latest check, or `None` until it has ended.
     pub(in crate::service::indexes) duplicates: Option<u64>,
-    /// Once the first check has ended, a Unix time in milliseconds after the request IDs of all writes that bypassed the index. Version
-    /// 0.3.0 does not set it, and removes it when it changes the catalog.
+    /// Once the first check has ended, a Unix time in milliseconds after the request IDs of all writes that bypassed the index. A catalog
+    /// of version 0.3.0 lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fenced_ms: Option<u64>,
-    /// Whether a row with a field of a wrong type has been seen since the last scan that found none. Versions before 0.5.0 remove it when
-    /// they change the catalog.
+    /// Whether a row with a field of a wrong type has been seen since the last scan that found none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(in crate::service::indexes) has_wrong_types: bool,
     /// Whether `has_wrong_types` covers all rows. It does not for an index of an earlier version, until a scan has ended.

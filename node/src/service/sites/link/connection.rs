@@ -92,7 +92,8 @@ impl LinkError {
             };
         }
         if status.code() == Code::Unimplemented {
-            let why = "the server does not support edge sites; use the client address of a node with version 0.3.0 or later";
+            let why =
+                "the server does not support edge sites; use the client address of a Hansa node";
             return LinkError::Unreachable(why.to_owned());
         }
         let cause = std::iter::successors(status.source(), |it| (*it).source()).last();

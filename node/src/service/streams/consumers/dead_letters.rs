@@ -212,10 +212,9 @@ fn encode(letter: &v1::DeadLetter) -> Result<Bytes, String> {
 
 fn to_json(letter: &v1::DeadLetter) -> Result<String, String> {
     let mut written = MESSAGES.as_ref()?.write(MESSAGE, letter)?;
-    // A stored change is never withheld, and a node of an earlier version could not decode a dead letter with this field.
+    // The stored form omits `withheld`, which is never set, and an empty `transaction_id`.
     if let Some(change) = written.get_mut("change").and_then(|it| it.as_object_mut()) {
         change.remove("withheld");
-        // The same applies to this field, which is empty until all nodes support transactions.
         change.retain(|name, value| name != "transaction_id" || value != "");
     }
     Ok(written.to_string())

@@ -17,7 +17,7 @@ use crate::limits::CONSUMER_LEASE;
 
 const FORMAT: u32 = 1;
 
-/// The format of a consumer that has parked changes. An older node would skip those changes, so it must reject the register.
+/// The format of a consumer that has parked changes.
 const FORMAT_PARKED: u32 = 3;
 
 const LEASE_MS: u64 = CONSUMER_LEASE.as_millis() as u64;
@@ -101,8 +101,7 @@ pub(crate) struct Stored {
     pub(crate) retries: u64,
     /// The time of each member's last save, by its own clock.
     members: BTreeMap<String, u64>,
-    /// The length of each member's lease in milliseconds, if it is not [`CONSUMER_LEASE`]. Versions up to 0.3.0 ignore this field and
-    /// drop it when they save. That only lengthens the leases.
+    /// The length of each member's lease in milliseconds, if it is not [`CONSUMER_LEASE`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     leases: BTreeMap<String, u64>,
     pub(crate) slices: Vec<Slice>,
