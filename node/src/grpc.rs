@@ -1,4 +1,4 @@
-//! The gRPC transport: tonic services that pass each call to the node's `Service`, which this module exports as [`Edge`].
+//! The gRPC transport: tonic services that pass each call to the node's `Service`.
 //!
 //! A node serves gRPC on two ports. [`client_routes`] builds the services for clients and operators, and
 //! [`peer_routes`] builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
@@ -19,8 +19,6 @@
 //! 6. `grpc/security.rs`: `hansa.v1.Security`, for access rules, auditing, keys and erasure.
 //! 7. `grpc/sites.rs`: `hansa.v1.Sites`, for edge sites.
 //! 8. `grpc/health.rs`: the standard health service.
-//!
-//! The modules `backup`, `peer`, `status` and `wire` only re-export items, to keep their released paths valid.
 
 pub mod admin;
 mod cluster;
@@ -58,30 +56,6 @@ use crate::greeting::Greeting;
 use crate::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use crate::peers::inbound::PeerService;
 use crate::service::Service;
-
-pub use crate::service::Service as Edge;
-
-/// The format of backup pages.
-pub mod backup {
-    pub use hansa_backup::page::joined;
-}
-
-/// The handshake between nodes.
-pub mod peer {
-    pub use crate::peers::inbound::{HelloError, check_hello};
-}
-
-/// Errors as clients see them.
-pub mod status {
-    pub use crate::failure::{
-        DOMAIN, EDGE_REASONS, Failure, broken_stream, garbled_peer, refused_peer, unreadable,
-    };
-}
-
-/// Conversions between the core's messages and their protobuf form.
-pub mod wire {
-    pub use crate::wire::WireError;
-}
 
 impl Service {
     /// Converts an outcome to the response of a unary call.
@@ -134,7 +108,7 @@ pub fn client_routes<H: Health>(
         Routes::from(ours.layer(map_response_with_state(Arc::clone(service), explained)))
             .add_service(health.max_decoding_message_size(SMALL_BODY_BYTES_MAX));
     if reflection {
-        // Serve both versions, because older clients know only v1alpha.
+        // Serve both versions, because some gRPC tools know only v1alpha.
         let described = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(hansa_proto::FILE_DESCRIPTOR_SET)

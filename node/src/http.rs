@@ -55,16 +55,8 @@ use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Service;
 use crate::settings::HttpSettings;
 
-/// The gateway and the console of a node.
-///
-/// # Errors
-/// If the descriptors of `hansa.v1` are corrupted, which cannot happen in a build of this crate.
-pub fn routes(service: &Arc<Service>) -> Result<Router, DescriptorError> {
-    routes_with(service, &HttpSettings::default())
-}
-
-/// Like [`routes`], but browsers may also use these host names and origins.
-pub(crate) fn routes_with(
+/// The gateway and the console of a node. Browsers may also use the `allowed` host names and origins.
+pub(crate) fn routes(
     service: &Arc<Service>,
     allowed: &HttpSettings,
 ) -> Result<Router, DescriptorError> {

@@ -519,10 +519,6 @@ pub const FEED_PAGES_MAX: usize = 4096;
 /// closed.
 pub(crate) const FEED_SNAPSHOT_PAGES_MAX: usize = 8;
 
-/// Unused, and kept because it was released. A feed indexes its waiting readers by prefix.
-#[doc(hidden)]
-pub const FEED_BELLS: usize = 1024;
-
 /// A feed ends after this long without a request.
 pub const FEED_LINGER: Duration = Duration::from_secs(10);
 

@@ -193,14 +193,6 @@ pub const METRICS: &[Described] = &[
     row("hansa_consumer_late_total", "counter", "deliveries", "consumer", "Deliveries that the consumer's workers did not acknowledge in time. Every node reports the same value"),
 ];
 
-/// The metrics of version 0.1.0, kept for compatibility. The array's length is part of its public type and cannot change, so new metrics
-/// are appended only to [`METRICS`].
-#[doc(hidden)]
-pub const TABLE: [Described; 56] = match METRICS.first_chunk::<56>() {
-    Some(released) => *released,
-    None => panic!("released metrics must stay in METRICS"),
-};
-
 /// The direction of a peer message, or the reason why it was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Direction {
@@ -430,13 +422,9 @@ fn registry_of(names: &Names, node: NodeId) -> Registry {
 }
 
 impl Metrics {
-    /// Creates the metrics of `node` with their initial values.
-    pub fn new(names: Arc<Names>, node: NodeId) -> Metrics {
-        Metrics::live(LiveNames::new(names), node)
-    }
-
-    /// Like [`Metrics::new`], but takes the labels of peers from the current topology.
-    pub(crate) fn live(live: LiveNames, node: NodeId) -> Metrics {
+    /// Creates the metrics of `node` with their initial values. The labels of peers follow the current topology.
+    pub(crate) fn new(live: impl Into<LiveNames>, node: NodeId) -> Metrics {
+        let live = live.into();
         let names = live.get();
         let mut metrics = Metrics {
             registry: registry_of(&names, node),

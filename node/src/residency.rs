@@ -62,16 +62,9 @@ pub struct Statement {
     pub challenge: String,
     /// The restricted keyspaces by name.
     pub keyspaces: BTreeMap<String, Whereabouts>,
-}
-
-/// The text that a node signs. [`Statement`] is a released type, so it cannot have the further field.
-#[derive(Serialize)]
-pub(crate) struct FullStatement {
-    #[serde(flatten)]
-    pub(crate) statement: Statement,
     /// For each restricted keyspace, the edge sites outside its regions that may store its values.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) foreign_sites: BTreeMap<String, BTreeSet<String>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub foreign_sites: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// One restricted keyspace, as one node sees it.

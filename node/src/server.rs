@@ -462,7 +462,7 @@ async fn serve_store(
     // Variables drop in reverse order, so an early return closes the connections first and releases the lock last.
     let _lock = node.lock;
     let (opened, store) = (node.opened, Arc::clone(&node.store));
-    let metrics = Arc::new(Metrics::live(names.clone(), me));
+    let metrics = Arc::new(Metrics::new(names.clone(), me));
     // Read the store before the core runs, because the core of a single node stores the first configuration at once.
     let awaited = configuration::awaited(settings, &names.get(), &*store);
     let outboxes = Outboxes::new(names, me, Arc::clone(&metrics));
@@ -733,7 +733,7 @@ impl ServiceParts<'_> {
             engine: self.settings.engine,
         };
         let (names, metrics) = (self.names.clone(), Arc::clone(metrics));
-        Service::guarded(
+        Service::new(
             names,
             self.me,
             self.opened,

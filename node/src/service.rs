@@ -77,7 +77,7 @@ use self::transactions::TransactionState;
 use crate::defaults::DefaultLevels;
 use crate::driver::DriverHandle;
 use crate::failure::Failure;
-use crate::limits::{DEADLINE_GRACE, SLOW_REQUEST};
+use crate::limits::DEADLINE_GRACE;
 use crate::metrics::Metrics;
 use crate::settings::{LiveNames, Names};
 use crate::traces::Traces;
@@ -110,32 +110,8 @@ pub struct Service {
 }
 
 impl Service {
-    /// Creates the handler state of `node`, without certificates or encryption keys. `opened` describes how its store was opened.
-    pub fn new(
-        names: Arc<Names>,
-        node: NodeId,
-        opened: Opened,
-        driver: DriverHandle,
-        metrics: Arc<Metrics>,
-        defaults: DefaultLevels,
-        traces: Traces,
-    ) -> Arc<Service> {
-        Service::guarded(
-            LiveNames::new(names),
-            node,
-            opened,
-            driver,
-            metrics,
-            defaults,
-            traces,
-            SLOW_REQUEST,
-            Safeguards::default(),
-            Awaited::Nothing,
-        )
-    }
-
-    /// Like [`Service::new`], but with certificates or encryption keys.
-    pub(crate) fn guarded(
+    /// Creates the handler state of `node`. `opened` describes how its store was opened.
+    pub(crate) fn new(
         names: LiveNames,
         node: NodeId,
         opened: Opened,

@@ -56,9 +56,11 @@ use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
 use crate::driver::{Driver, DriverParts, PeerSender, spawn};
 use crate::greeting::Greeting;
+use crate::limits::SLOW_REQUEST;
 use crate::metrics::Metrics;
 use crate::open::{Plan, open};
-use crate::service::now;
+use crate::service::security::Safeguards;
+use crate::service::{Awaited, now};
 use crate::settings::{Names, TopologySpec};
 use crate::store::{Engine, Options, Store};
 use crate::traces::Traces;
@@ -206,13 +208,16 @@ async fn run_with_store(
     let kept = dir.path().join("default-levels");
     let defaults = DefaultLevels::open(Arc::clone(&names), kept, || now(&handle));
     let service = Service::new(
-        Arc::clone(&names),
+        Arc::clone(&names).into(),
         node,
         opened.opened,
         handle,
         metrics,
         defaults,
         traces(&names),
+        SLOW_REQUEST,
+        Safeguards::default(),
+        Awaited::Nothing,
     );
     let (clients, for_clients) = listen().await;
     let (peers, for_peers) = listen().await;

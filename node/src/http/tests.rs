@@ -26,7 +26,7 @@ const SUITE: &str = concat!(
 
 /// Serves a node's HTTP routes until the test's runtime ends.
 async fn serve(node: &Running) -> SocketAddr {
-    serve_routes(routes(&node.service).unwrap()).await
+    serve_routes(routes(&node.service, &HttpSettings::default()).unwrap()).await
 }
 
 async fn serve_routes(routes: Router) -> SocketAddr {
@@ -660,7 +660,7 @@ async fn guard_sends_cors_headers_only_to_an_allowed_origin() {
         allowed_origins: vec!["https://shop.example".to_owned()],
         ..HttpSettings::default()
     };
-    let address = serve_routes(routes_with(&node.service, &allowed).unwrap()).await;
+    let address = serve_routes(routes(&node.service, &allowed).unwrap()).await;
     let wanted = "access-control-request-headers: content-type";
     for (request, expected) in [
         (
@@ -687,7 +687,7 @@ async fn guard_sends_cors_headers_only_to_an_allowed_origin() {
 #[tokio::test]
 async fn guard_rejects_clients_on_a_connection_that_is_reserved_for_probes() {
     let node = run(TOPOLOGY).await;
-    let reserved = routes(&node.service)
+    let reserved = routes(&node.service, &HttpSettings::default())
         .unwrap()
         .layer(axum::Extension(probes::Reserved));
     let address = serve_routes(reserved).await;

@@ -101,7 +101,7 @@ fn pages(
 ) -> Result<Router, ServeError> {
     let shown = |it: SocketAddr| settings.console.is_served_on(it.ip());
     match settings.metrics_listen.is_some_and(shown) {
-        true => http::routes_with(service, allowed).map_err(undescribed),
+        true => http::routes(service, allowed).map_err(undescribed),
         false => Ok(Router::new()),
     }
 }

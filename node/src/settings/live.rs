@@ -35,6 +35,12 @@ impl LiveNames {
     }
 }
 
+impl From<Arc<Names>> for LiveNames {
+    fn from(names: Arc<Names>) -> LiveNames {
+        LiveNames::new(names)
+    }
+}
+
 type Compute<T> = dyn Fn(&Arc<Names>) -> T + Send + Sync;
 
 /// A value computed from the current topology. The first read after a topology change computes the value again.

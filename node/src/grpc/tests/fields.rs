@@ -122,7 +122,8 @@ impl Client {
         let node = run(&format!("{ALONE}{MORE_KEYSPACES}")).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = listener.local_addr().unwrap();
-        let routes = crate::http::routes(&node.service).unwrap();
+        let routes =
+            crate::http::routes(&node.service, &crate::settings::HttpSettings::default()).unwrap();
         tokio::spawn(async move { axum::serve(listener, routes).await });
         let client = Client {
             node,

@@ -7,7 +7,7 @@ use hansa_consistency::request::Reason;
 use hansa_proto::v1;
 
 use crate::failure::Failure;
-use crate::residency::{FullStatement, Statement};
+use crate::residency::Statement;
 use crate::service::Service;
 
 impl Service {
@@ -38,9 +38,7 @@ impl Service {
             challenge: format!("{challenge:016x}"),
             keyspaces: keyspaces
                 .map_err(|it| Failure::rejected(Reason::StoreFailed, it.to_string()))?,
-        };
-        let statement = FullStatement {
-            statement,
+
             foreign_sites,
         };
         let statement =

@@ -336,13 +336,16 @@ mod tests {
                 Default::default,
             );
             let service = Service::new(
-                Arc::clone(names),
+                Arc::clone(names).into(),
                 *node,
                 *opened,
                 driver.clone(),
                 Arc::clone(metrics),
                 defaults,
                 Traces::default(),
+                crate::limits::SLOW_REQUEST,
+                crate::service::security::Safeguards::default(),
+                crate::service::Awaited::Nothing,
             );
             let mut service = Arc::into_inner(service).unwrap();
             service.security.audit = Some(Audit::new(

@@ -61,14 +61,6 @@ struct Signed {
     signature: String,
 }
 
-/// The part of a node's statement that is about edge sites.
-#[derive(Deserialize)]
-struct SiteStatement {
-    /// The sites by keyspace.
-    #[serde(default)]
-    foreign_sites: BTreeMap<String, BTreeSet<String>>,
-}
-
 /// The combined statements of all nodes about one keyspace.
 #[derive(Default, Serialize)]
 struct KeyspaceSummary {
@@ -114,11 +106,7 @@ pub(crate) async fn run(args: &ClusterCommandArgs<ResidencyCommand>) -> Result<C
         .map(|it: &Signed| it.open(certs.as_ref()))
         .collect();
     let statements = statements.map_err(Failure::local)?;
-    let sites = report.iter().map(|it| serde_json::from_str(&it.statement));
-    let sites: Result<Vec<SiteStatement>, _> = sites.collect();
-    let sites = sites
-        .map_err(|it| Failure::local(format!("the report contains a malformed statement: {it}")))?;
-    judge(Output::new(args.printing.format), &statements, &sites)
+    judge(Output::new(args.printing.format), &statements)
 }
 
 fn wrong(path: &Path, why: impl std::fmt::Display) -> Failure {
@@ -175,10 +163,7 @@ impl Signed {
     }
 }
 
-fn sums<'a>(
-    statements: &'a [Statement],
-    sites: &[SiteStatement],
-) -> BTreeMap<&'a String, KeyspaceSummary> {
+fn sums(statements: &[Statement]) -> BTreeMap<&String, KeyspaceSummary> {
     let mut sums = BTreeMap::new();
     for (name, it) in statements.iter().flat_map(|it| &it.keyspaces) {
         sums.entry(name).or_insert_with(|| KeyspaceSummary {
@@ -187,7 +172,9 @@ fn sums<'a>(
         });
     }
     for (name, sum) in &mut sums {
-        let foreign = sites.iter().filter_map(|it| it.foreign_sites.get(*name));
+        let foreign = statements
+            .iter()
+            .filter_map(|it| it.foreign_sites.get(*name));
         sum.foreign_sites.extend(foreign.flatten().cloned());
         for said in statements {
             let Some(it) = said
@@ -213,11 +200,7 @@ fn sums<'a>(
     sums
 }
 
-fn judge(
-    output: Output,
-    statements: &[Statement],
-    sites: &[SiteStatement],
-) -> Result<Code, Failure> {
+fn judge(output: Output, statements: &[Statement]) -> Result<Code, Failure> {
     let is_of = |first: &&Statement| {
         statements
             .iter()
@@ -240,7 +223,7 @@ fn judge(
         .copied()
         .filter(|node| statements.iter().all(|it| it.node != *node))
         .collect();
-    let (sums, at, mut text) = (sums(statements, sites), timestamp(first.at), String::new());
+    let (sums, at, mut text) = (sums(statements), timestamp(first.at), String::new());
     for (name, sum) in &sums {
         let (regions, records, bytes) = (
             sum.regions.join(", "),
