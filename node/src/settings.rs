@@ -66,7 +66,7 @@ pub(crate) use self::topology::defaults::REGIONAL;
 pub use self::topology::defaults::Stated;
 pub(crate) use self::topology::edits::KeyspaceEdits;
 pub use self::topology::file::TopologySpec;
-pub use self::topology::fleet::{Fleet, NodePool};
+pub use self::topology::fleet::NodePool;
 pub(crate) use self::topology::history::Cause;
 pub use self::topology::history::History;
 pub use self::topology::names::{KeyspaceNames, Names, NodeNames};

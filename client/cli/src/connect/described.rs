@@ -3,7 +3,7 @@
 
 use hansa_client::admin::{KeyspaceInfo, RegionInfo, TopologyReply};
 use hansa_node::settings::{
-    Fleet, KEYS_TYPE, KeyspaceSettings, NodePool, NodeSettings, Protection, RegionSettings, Stated,
+    KEYS_TYPE, KeyspaceSettings, NodePool, NodeSettings, Protection, RegionSettings, Stated,
     TopologySettings, TopologySpec, Zones,
 };
 
@@ -88,12 +88,12 @@ fn add_keyspace(spec: &mut TopologySpec, keyspace: &KeyspaceInfo) {
 
 /// The nodes in the topology, and the nodes that are waiting to join.
 pub(crate) fn fleet(reply: &TopologyReply) -> NodePool {
-    let fleet = Fleet {
+    NodePool {
         running: reply.regions.iter().map(region_settings).collect(),
         joining: reply.joining.iter().map(region_settings).collect(),
         leaving: Vec::new(),
-    };
-    NodePool::new(fleet, zones(reply.regions.iter().chain(&reply.joining)))
+        zones: zones(reply.regions.iter().chain(&reply.joining)),
+    }
 }
 
 /// The zones of the nodes in these regions.

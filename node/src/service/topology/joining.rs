@@ -13,7 +13,7 @@ use crate::limits::{JOINING_KEPT_FOR, NAME_BYTES_MAX, NODES_MAX};
 use crate::lock::lock;
 use crate::service::Service;
 use crate::settings::{
-    Fleet, Names, NodePool, NodeSettings, RegionSettings, Zones, address_problem, is_name,
+    Names, NodePool, NodeSettings, RegionSettings, Zones, address_problem, is_name,
 };
 
 /// The longest address: a DNS name (RFC 1035, 2.3.4) and a port.
@@ -172,12 +172,12 @@ impl Service {
     pub(super) fn fleet(&self, names: &Names, leaving: &[String]) -> NodePool {
         let (joining, mut zones) = self.topology.joining.by_region(names, Instant::now());
         zones.extend(names.decided().zones.clone());
-        let fleet = Fleet {
+        NodePool {
             leaving: leaving.to_vec(),
             running: names.decided().topology.regions.clone(),
             joining,
-        };
-        NodePool::new(fleet, zones)
+            zones,
+        }
     }
 }
 

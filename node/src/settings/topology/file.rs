@@ -510,9 +510,7 @@ impl TopologyFile {
                 Some(Nodes::Listed(nodes)) => nodes,
                 Some(Nodes::Counted(count)) => {
                     let field = format!("regions[{at}].nodes");
-                    let nodes = pool
-                        .fleet
-                        .counted(&name, pool.fleet.running_in(&name), count);
+                    let nodes = pool.counted(&name, pool.running_in(&name), count);
                     NodeEntry::list(&nodes.map_err(|it| Problem { field, ..it })?, &pool.zones)
                 }
             };

@@ -10,35 +10,20 @@ use crate::settings::{
 const LIST_THEM: &str = "list the nodes, or start the node with `--join URL`";
 const START_MORE: &str = "start more nodes with `hansa serve --join URL --region REGION`";
 
-/// The candidates for regions that give only a node count. `Fleet::default()` has no nodes, and rejects every count.
+/// The candidates for regions that give only a node count. `NodePool::default()` has no nodes, and rejects every count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Fleet {
+pub struct NodePool {
     /// The nodes of the running topology.
     pub running: Vec<RegionSettings>,
     /// The nodes that wait to join.
     pub joining: Vec<RegionSettings>,
     /// The names of the nodes to remove first.
     pub leaving: Vec<String>,
-}
-
-/// A [`Fleet`] with the zones of its nodes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct NodePool {
-    /// The running nodes and the nodes that wait to join.
-    pub fleet: Fleet,
-    /// The zones of the nodes in `fleet`.
+    /// The zones of the running and the waiting nodes.
     pub zones: Zones,
 }
 
 impl NodePool {
-    /// Combines a fleet with its zones.
-    pub fn new(fleet: Fleet, zones: Zones) -> NodePool {
-        NodePool { fleet, zones }
-    }
-}
-
-impl Fleet {
     pub(super) fn running_in(&self, region: &str) -> Vec<NodeSettings> {
         nodes_in(&self.running, region)
     }
@@ -108,7 +93,7 @@ impl Fleet {
 }
 
 impl SettingsError {
-    /// Whether the topology was rejected only because it has node counts and there was no [`Fleet`] to resolve them.
+    /// Whether the topology was rejected only because it has node counts and there was no [`NodePool`] to resolve them.
     pub fn has_numbers(&self) -> bool {
         self.problems.iter().all(|it| it.advice == LIST_THEM)
     }
@@ -147,13 +132,12 @@ mod tests {
     #[test]
     fn node_named_in_leave_is_removed_first_and_an_unknown_name_is_rejected() {
         let left = |leaving: &str, count: usize| {
-            let fleet = Fleet {
+            let pool = NodePool {
                 running: region(&["us-1", "us-2", "us-3"]),
                 leaving: vec![leaving.to_owned()],
-                ..Fleet::default()
+                ..NodePool::default()
             };
             let file = "cluster_id = \"c\"\nepoch = 1\nregions = [{ name = \"us\", nodes = 3 }]";
-            let pool = NodePool::new(fleet, Zones::new());
             let file = pool.parse("t".as_ref(), file).unwrap();
             match pool.with_values(&file, &[format!("regions.us.nodes={count}")]) {
                 Ok(it) => it.topology.nodes().map(|(_, it)| &*it.name).collect(),
@@ -168,10 +152,10 @@ mod tests {
 
     #[test]
     fn a_node_count_keeps_running_nodes_and_adds_the_first_waiting_nodes() {
-        let fleet = Fleet {
+        let pool = NodePool {
             running: region(&["us-10", "us-9"]),
             joining: region(&["us-11", "us-2", "us-9"]),
-            leaving: Vec::new(),
+            ..NodePool::default()
         };
         let file = |count: &str| {
             let text = format!(
@@ -181,9 +165,7 @@ mod tests {
                 let names = it.topology.nodes().map(|(_, it)| it.name.clone());
                 names.collect::<Vec<_>>().join(" ")
             };
-            NodePool::new(fleet.clone(), Zones::new())
-                .parse("t".as_ref(), &text)
-                .map(nodes)
+            pool.parse("t".as_ref(), &text).map(nodes)
         };
         assert_eq!(file("1").unwrap(), "us-9");
         assert_eq!(file("3").unwrap(), "us-9 us-10 us-2");
@@ -199,6 +181,6 @@ mod tests {
                 "{error}"
             );
         }
-        assert!(Fleet::default().counted("us", Vec::new(), 1).is_err());
+        assert!(NodePool::default().counted("us", Vec::new(), 1).is_err());
     }
 }

@@ -33,7 +33,7 @@ impl NodePool {
         // Report the flag, because line numbers in the generated text mean nothing to the user.
         let flag = Place::Flag("--set".into());
         let next = self.assigned(topology, set).map_err(|it| it.at(&flag))?;
-        self.fleet.check_leaving(&next.topology)?;
+        self.check_leaving(&next.topology)?;
         Ok(next)
     }
 
@@ -112,7 +112,6 @@ impl NodePool {
         let nodes = NodeEntry::split(nodes, &mut zones);
         let field = format!("regions.{name}.nodes");
         let nodes = self
-            .fleet
             .counted(name, nodes, count)
             .map_err(|it| Problem { field, ..it })?;
         region.insert(

@@ -177,7 +177,7 @@ impl TargetTopology<'_> {
     /// nodes.
     fn at(&self, its: &NodeTopology) -> Result<RequestedTopology, SettingsError> {
         let mut pool = its.pool.clone();
-        pool.fleet.leaving = self.leave.to_vec();
+        pool.leaving = self.leave.to_vec();
         let file = self.file.as_ref().map(File::source);
         pool.requested(&its.described, &its.history, file, &self.set)
     }

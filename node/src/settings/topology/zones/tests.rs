@@ -7,9 +7,7 @@ use hansa_consistency::configuration::Configuration;
 use hansa_consistency::key::{NodeId, RegionId};
 
 use super::*;
-use crate::settings::{
-    Fleet, Names, NodePool, NodeSettings, Procedure, Protections, Reuse, TopologySpec,
-};
+use crate::settings::{Names, NodePool, NodeSettings, Procedure, Protections, Reuse, TopologySpec};
 
 const FILE: &str = r#"cluster_id = "c"
     epoch = 1
@@ -148,12 +146,12 @@ fn a_node_count_keeps_the_zones_of_running_and_joining_nodes() {
             client_address: "e:2".to_owned(),
         }],
     };
-    let fleet = Fleet {
+    let mut pool = NodePool {
         running: running.topology.regions.clone(),
         joining: vec![joining],
         leaving: Vec::new(),
+        zones: running.zones.clone(),
     };
-    let mut pool = NodePool::new(fleet, running.zones.clone());
     pool.zones.insert("e".to_owned(), "y".to_owned());
     let zones = |spec: TopologySpec| spec.zones.into_values().collect::<String>();
     for (count, expected) in [(3, "xyx"), (5, "xyxzy")] {

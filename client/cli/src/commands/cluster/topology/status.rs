@@ -24,7 +24,7 @@ pub(super) fn status(running: &RunningTopology) -> Result<CommandOutput, Failure
             minutes % 60
         )
     }));
-    let regions = newest.pool.fleet.joining.iter();
+    let regions = newest.pool.joining.iter();
     let joining = regions.flat_map(|region| region.nodes.iter().map(|it| (&it.name, &region.name)));
     let joining: BTreeMap<&String, &String> = joining.collect();
     let waiting = joining
