@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
 use crate::lock::lock;
-use crate::settings::{Names, level_from, level_name};
+use crate::settings::{Names, level_from};
 use crate::store::directory::replace_file;
 
 /// The name of the copy of the levels in the data directory.
@@ -87,7 +87,7 @@ impl Chosen {
         match level {
             Some(level) => next
                 .levels
-                .insert(keyspace.to_owned(), level_name(level).to_owned()),
+                .insert(keyspace.to_owned(), level.name().to_owned()),
             None => next.levels.remove(keyspace),
         };
         next
@@ -327,7 +327,7 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for count in 0..64_usize {
             let entry = |at: usize| {
-                let level = level_name(LEVELS[at % LEVELS.len()]).to_owned();
+                let level = LEVELS[at % LEVELS.len()].name().to_owned();
                 (random.random::<u32>().to_string(), level)
             };
             let levels = (0..count).map(entry).collect();

@@ -77,7 +77,7 @@ pub use self::topology::requested::{KEEP_UNLISTED, RequestedTopology, UNDROP};
 pub use self::topology::zones::Zones;
 pub use self::topology::{
     KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, is_name, level_from,
-    level_name, mixing_name, ttl_from, value_type_name,
+    mixing_name, ttl_from, value_type_name,
 };
 pub use self::units::Span;
 

@@ -96,7 +96,9 @@ impl Rules {
         for (name, user) in &self.users {
             let is_named = next.users.contains_key(name) || removed_users.contains(name);
             if !is_named && user.has_unexpired_credentials(now) {
-                let what = format!("the file omits user `{name}`, who has tokens or access keys");
+                let what = format!(
+                    "user `{name}` has tokens or access keys, but the file omits that user"
+                );
                 let advice = format!(
                     "nothing was changed; add the user to the file, or destroy the user's tokens and keys by running \
                      `hansa access apply` with `--remove-user {name}`"

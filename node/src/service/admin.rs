@@ -57,6 +57,7 @@ use crate::driver::{Condition, DriverHandle};
 use crate::failure::Failure;
 use crate::health::HubProblems;
 use crate::limits::{BACKUP_CALLS_MAX, DIGEST_WITHIN};
+use crate::service::request::description::{level_name, offered_level};
 use crate::settings::{
     KEYS_TYPE, Names, NodeSettings, RegionSettings, mixing_name, value_type_name,
 };
@@ -391,10 +392,10 @@ impl Service {
                 regional: names.topology().is_regional(id),
                 replicas: u32::from(policy.replicas),
                 shards: u32::from(policy.shards),
-                default_level: names
-                    .level_name(id, self.default_levels().of(id))
+                default_level: level_name(offered_level(names, id, self.default_levels().of(id)))
                     .to_owned(),
-                topology_level: names.level_name(id, keyspace.default_level).to_owned(),
+                topology_level: level_name(offered_level(names, id, keyspace.default_level))
+                    .to_owned(),
                 omits_level: !stated(&keyspace.name).level,
                 omits_replicas: !stated(&keyspace.name).replicas,
                 mixing: mixing_name(policy.mixing).to_owned(),

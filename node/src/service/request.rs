@@ -30,7 +30,7 @@ pub(crate) mod arrival;
 pub(crate) mod closing;
 pub(crate) mod command;
 mod current;
-mod description;
+pub(super) mod description;
 mod dispatch;
 pub(crate) mod endpoint;
 mod long;

@@ -31,7 +31,7 @@ mod tables;
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use hansa_consistency::capability::Capability;
@@ -55,6 +55,7 @@ use crate::limits::{
     DROPPED_LOOK_EVERY, FILE_NAME_BYTES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX,
     TOPOLOGY_VALUES_MAX,
 };
+use crate::lock::lock;
 use crate::settings::{
     Cause, ChangeRefused, Names, NodePool, Place, Problem, RequestedTopology, Reuse, SettingsError,
     TopologySpec, UNDROP,
@@ -68,6 +69,8 @@ pub(super) struct TopologyState {
     /// A peer's configuration with which this node may have to restart.
     offered: watch::Sender<Option<Offer>>,
     joining: JoiningNodes,
+    /// The result of [`Service::weak_default_warnings`] for the configuration in effect, once it has been requested.
+    default_warnings: Mutex<Option<Vec<String>>>,
 }
 
 /// The source of the topology that a change is to reach.
@@ -319,6 +322,7 @@ impl Service {
     pub(crate) async fn follow(self: &Arc<Service>, newest: Arc<Configuration>) {
         self.take_decided_levels(&newest).await;
         self.apply_catalog(&newest);
+        *lock(&self.topology.default_warnings) = None;
         self.publish_configuration(newest);
     }
 

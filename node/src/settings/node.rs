@@ -351,14 +351,11 @@ impl Settings {
 
     /// An address on which data is served to other machines, if there is one.
     pub(crate) fn exposed(&self) -> Option<SocketAddr> {
-        let pages = self
-            .metrics_listen
-            .filter(|it| self.console.is_served_on(it.ip()));
-        let mut all = [self.listen, self.peer_listen]
-            .into_iter()
-            .chain(pages)
-            .chain(self.dynamodb_listen);
-        all.find(is_on_network)
+        let serves_data = |field: &str, it: &SocketAddr| {
+            field != "metrics_listen" || self.console.is_served_on(it.ip())
+        };
+        let mut all = self.listeners().into_iter();
+        all.find_map(|(field, it)| it.filter(|it| is_on_network(it) && serves_data(field, it)))
     }
 
     /// Whether nodes on other machines can connect to this node.

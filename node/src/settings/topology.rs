@@ -456,17 +456,12 @@ pub fn value_type_name(value_type: ValueType) -> &'static str {
 pub fn level_from(word: &str) -> Option<Level> {
     [Level::Eventual, Level::Session, Level::Strong]
         .into_iter()
-        .find(|level| level_name(*level) == word)
+        .find(|level| level.name() == word)
 }
 
 /// Parses a keyspace's `default_level`. The core calls level regional strong.
 fn default_level_from(word: &str) -> Option<Level> {
     level_from(word).or((word == REGIONAL).then_some(Level::Strong))
-}
-
-/// The name of a level.
-pub fn level_name(level: Level) -> &'static str {
-    level.name()
 }
 
 pub(super) fn mixing_from(word: &str) -> Option<Mixing> {

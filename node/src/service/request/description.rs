@@ -120,14 +120,19 @@ impl Service {
         };
         match (Command::of(body).implicit_level(), keyspace) {
             (ImplicitLevel::Default, None) => v1::Level::Unspecified,
-            (ImplicitLevel::Default, Some(id)) => match default(id) {
-                Level::Strong if names.topology().is_regional(id) => v1::Level::Regional,
-                level => wire::reached(level, None),
-            },
+            (ImplicitLevel::Default, Some(id)) => offered_level(names, id, default(id)),
             // Two regions can both win a regional condition, so the caller must request that level.
             (ImplicitLevel::Strong, _) => v1::Level::Strong,
             (ImplicitLevel::Unrelated, _) => v1::Level::Eventual,
         }
+    }
+}
+
+/// The level that clients see for a level of the core. A regional keyspace offers `regional` instead of `strong`.
+pub(in crate::service) fn offered_level(names: &Names, id: KeyspaceId, level: Level) -> v1::Level {
+    match level {
+        Level::Strong if names.topology().is_regional(id) => v1::Level::Regional,
+        level => wire::reached(level, None),
     }
 }
 

@@ -75,8 +75,11 @@ impl Service {
             RequestBody::Changes(_) | RequestBody::Overlap(_) => {
                 Either::Left(self.call_long(call, body).boxed())
             }
-            RequestBody::Atomic(it) if call.request.needs_quorum() && self.is_transaction(&it) => {
-                let done = self.atomic_as_transaction(call.names, it, within);
+            RequestBody::Atomic(it)
+                if call.request.needs_quorum()
+                    && let Some(items) = self.transaction_items(&it) =>
+            {
+                let done = self.atomic_as_transaction(call.names, it, items, within);
                 Either::Left(done.map(|it| it.map(Reply::Atomic)).boxed())
             }
             _ => Either::Right(self.call_handler(call, body, within, projection)),

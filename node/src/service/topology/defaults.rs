@@ -12,6 +12,7 @@ use crate::defaults::Chosen;
 use crate::failure::Failure;
 use crate::health::is_site_id;
 use crate::limits::DEFAULT_LEVELS_INTERVAL;
+use crate::lock::lock;
 use crate::service::indexes::Catalog;
 use crate::service::proposals::levels::levels_in;
 use crate::service::proposals::{ChangeTurn, undecided};
@@ -107,6 +108,13 @@ impl Service {
 
     /// A warning for each keyspace and index that is less safe than a new one would be, unless the user has chosen that.
     pub(crate) fn weak_default_warnings(&self) -> Vec<String> {
+        let mut cached = lock(&self.topology.default_warnings);
+        cached
+            .get_or_insert_with(|| self.find_weak_defaults())
+            .clone()
+    }
+
+    fn find_weak_defaults(&self) -> Vec<String> {
         let names = self.names();
         let (spec, tuned) = (names.decided(), self.default_levels().chosen());
         // The copies at an edge site cannot serve level strong.

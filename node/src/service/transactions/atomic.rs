@@ -34,26 +34,31 @@ fn item(request: &v1::AtomicRequest, change: &v1::AtomicChange) -> Option<v1::Tr
 }
 
 impl Service {
-    /// Whether a transaction can make these changes. `Service::atomic` serves or rejects the other atomic writes.
-    pub(in crate::service) fn is_transaction(&self, request: &v1::AtomicRequest) -> bool {
-        let target = self.target(&request.keyspace);
-        target.is_ok_and(|it| it.policy.value_type == ValueType::Register)
-            && request.conditions.is_empty()
-            && request.expect_etag.is_none()
-            && request.changes.iter().all(|it| item(request, it).is_some())
+    /// The items of an equivalent transaction, if there is one. `Service::atomic` serves or rejects the other atomic writes.
+    pub(in crate::service) fn transaction_items(
+        &self,
+        request: &v1::AtomicRequest,
+    ) -> Option<Vec<v1::TransactItem>> {
+        let target = self.target(&request.keyspace).ok()?;
+        let is_conditional = !request.conditions.is_empty() || request.expect_etag.is_some();
+        if target.policy.value_type != ValueType::Register || is_conditional {
+            return None;
+        }
+        request.changes.iter().map(|it| item(request, it)).collect()
     }
 
+    /// Runs the `items` that [`Service::transaction_items`] has returned for the request.
     pub(in crate::service) async fn atomic_as_transaction(
         self: &Arc<Service>,
         names: &Names,
         request: v1::AtomicRequest,
+        items: Vec<v1::TransactItem>,
         within: TransportTimeout,
     ) -> Result<v1::AtomicReply, Failure> {
         let target = self.target(&request.keyspace)?;
         self.check_default_unchanged(target, false, request.options.as_ref())?;
-        let items = request.changes.iter().filter_map(|it| item(&request, it));
         let transaction = v1::TransactRequest {
-            items: items.collect(),
+            items,
             // As in every strong write, a majority of regions takes the place of `ack_regions`.
             options: request
                 .options

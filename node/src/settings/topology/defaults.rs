@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use hansa_consistency::request::Level;
 use serde::{Deserialize, Serialize};
 
+use super::default_level_from;
 use super::names::digest;
-use super::{default_level_from, level_name};
 use crate::settings::{KeyspaceSettings, RegionSettings, TopologySpec};
 
 /// The name of the level that the core calls strong, in a regional keyspace.
@@ -84,7 +84,7 @@ impl TopologySpec {
                 true => Level::Strong,
                 false => Level::Eventual,
             };
-            keyspace.set_unstated(level_name(level).to_owned(), 1);
+            keyspace.set_unstated(level.name().to_owned(), 1);
         }
     }
 
@@ -168,8 +168,8 @@ impl TopologySpec {
     fn new_level(&self, keyspace: &KeyspaceSettings) -> String {
         let strongest = match keyspace.value_type.as_str() {
             _ if self.regional.contains(&keyspace.name) => REGIONAL,
-            "quota" if keyspace.mixing != "strong_only" => level_name(Level::Session),
-            _ => level_name(Level::Strong),
+            "quota" if keyspace.mixing != "strong_only" => Level::Session.name(),
+            _ => Level::Strong.name(),
         };
         self.stated_level(keyspace).unwrap_or(strongest).to_owned()
     }

@@ -15,7 +15,7 @@ use hansa_consistency::topology::Mixing;
 use serde::{Deserialize, Serialize};
 
 use super::defaults::Stated;
-use super::{level_name, mixing_name};
+use super::mixing_name;
 use crate::limits::{DROPPED_KEPT_FOR, KEYSPACES_MAX, NAME_BYTES_MAX};
 use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
 
@@ -51,7 +51,7 @@ impl Keyspace {
                 regions: Vec::new(),
                 replicas: 1,
                 shards,
-                default_level: level_name(Level::Eventual).to_owned(),
+                default_level: Level::Eventual.name().to_owned(),
                 mixing: mixing_name(Mixing::StrongWins).to_owned(),
                 ttl: None,
                 stated: Stated::default(),
@@ -172,7 +172,7 @@ impl Dropped {
             }
             if !self.kept().any(|(it, _)| it == *name) {
                 return Err(ChangeRefused::new(format!(
-                    "there is no dropped keyspace `{name:.NAME_BYTES_MAX$}` whose data is retained; nothing was changed. `hansa \
+                    "`{name:.NAME_BYTES_MAX$}` is not a dropped keyspace with retained data; nothing was changed. `hansa \
                      topology status` lists the dropped keyspaces, and a purged keyspace can only be restored from a backup"
                 )));
             }
@@ -498,7 +498,7 @@ mod tests {
                 &dropped_in_both,
                 "undrop=carts",
                 "",
-                "no dropped keyspace `carts`",
+                "`carts` is not a dropped keyspace",
             ),
             (&dropped_in_both, "nodes.b=none", "", "drop and purge"),
             (&dropped, "nodes.b=none", "", "no region would be left"),

@@ -16,7 +16,6 @@ use hansa_consistency::request::Level;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 
 use super::apply::ChangeRefused;
-use super::defaults::REGIONAL;
 use super::dropped::Dropped;
 use super::file::TopologySpec;
 use super::history::{Cause, History};
@@ -287,14 +286,6 @@ impl Names {
         undrop: &[&str],
     ) -> Result<(), ChangeRefused> {
         self.numbers().dropped.undrop(&self.decided, wanted, undrop)
-    }
-
-    /// The name of a level in a keyspace.
-    pub(crate) fn level_name(&self, id: KeyspaceId, level: Level) -> &'static str {
-        match level {
-            Level::Strong if self.topology.is_regional(id) => REGIONAL,
-            _ => level.name(),
-        }
     }
 
     /// The names of the existing keyspaces, and of the dropped keyspaces whose names the configuration still has.

@@ -203,7 +203,7 @@ fn a_dropped_keyspace_is_restorable_until_a_purge_frees_its_name() {
     bank.ends(GET, 3, "UNKNOWN_KEYSPACE");
     bank.ends("keyspace undrop stock", 0, "+ keyspaces.stock");
     bank.ends("keyspace undrop stock", 0, "nothing to change");
-    bank.ends("keyspace undrop unknown", 3, "no dropped keyspace");
+    bank.ends("keyspace undrop unknown", 3, "is not a dropped keyspace");
     bank.ends(GET, 0, "7");
     assert_eq!(
         bank.json("keyspace create", create)["changes"],
