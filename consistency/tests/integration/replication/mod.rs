@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use hansa_consistency::clock::{Hlc, Now};
+use hansa_consistency::clock::{ClockReport, Hlc, Now};
 use hansa_consistency::codec::Encode;
 use hansa_consistency::effect::Effect;
 use hansa_consistency::event::Event;
@@ -40,6 +40,7 @@ use hansa_consistency::record::{Change, Entry};
 use hansa_consistency::replica::inspection::{self, ShardSummary};
 use hansa_consistency::replica::{Config, Opened, Replica, Retention, Status};
 use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Reply, Request};
+use hansa_consistency::roster::Roster;
 use hansa_consistency::session::Context;
 use hansa_consistency::topology::{Keyspace, Mixing, Topology, ValueType};
 use hansa_consistency::value::State;
@@ -48,6 +49,9 @@ use hansa_consistency::version::{Ballot, Dot, Origin, Seq, Stamp, Tag};
 use crate::support::DurableDisk;
 
 const WALL_MS: u64 = 1_700_000_000_000;
+
+/// The term of a writer that has never been sealed, as its pushes name it.
+const FIRST_TERM: u64 = 1 << 63;
 
 /// A cluster of three regions of equal size. Node 0 is the replica under test.
 struct Fixture {
@@ -86,6 +90,20 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
     }
 }
 
+/// A disk on which every replica set has decided its last roster, as it does right after it is created. Its logs then use seals.
+fn disk_with_last_rosters(topology: &Topology) -> DurableDisk {
+    let mut disk = DurableDisk::default();
+    let sets = topology
+        .shards()
+        .flat_map(|it| topology.replicas(it).into_values());
+    for nodes in sets.filter(|it| it.len() > 1) {
+        let last = Roster::first(nodes).last(&BTreeMap::new());
+        let key = (Family::Meta, layout::roster_of(&last.set()));
+        disk.stored.insert(key, last.to_record());
+    }
+    disk
+}
+
 fn opened(
     topology: Arc<Topology>,
     start: u64,
@@ -115,7 +133,7 @@ impl Fixture {
     }
 
     fn of(nodes: u16, topology: Topology) -> Fixture {
-        let disk = DurableDisk::default();
+        let disk = disk_with_last_rosters(&topology);
         let now = Now {
             monotonic: Duration::from_secs(10),
             wall_ms: WALL_MS,
@@ -232,7 +250,11 @@ impl Fixture {
             store_sequence: 1,
             configuration: 0,
             hlc: Hlc::from_ms(self.now.wall_ms),
-            clocks: None,
+            clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
+                wall_ms: self.now.wall_ms,
+                is_established: true,
+                jump: None,
+            }),
             marks_weak_writes: false,
             also: Vec::new(),
             message,
@@ -281,7 +303,7 @@ impl Fixture {
             remembers: false,
             more: false,
             takes_more: true,
-            clock_ms: None,
+            clock_ms: Some(self.now.wall_ms),
             agreed_ms: 0,
             stage_done: 0,
             applied: None,
@@ -575,7 +597,7 @@ fn pull_reply_does_not_apply_uncommitted_entries_that_follow_it() {
         silent: false,
         others: Vec::new(),
         place: None,
-        term: 0,
+        term: FIRST_TERM,
         roster: 0,
     };
     bench.receive(1, Message::Append(append));
