@@ -160,7 +160,7 @@ pub(crate) use self::budget::{
 };
 pub use self::caller::Caller;
 pub(crate) use self::caller::Shares;
-pub use self::clock::now;
+pub(crate) use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, Demand, NewestTip, Tip};
 
 /// How often to check whether a snapshot has become durable.
@@ -173,7 +173,7 @@ pub(crate) trait PeerSender: Send + Sync + 'static {
 }
 
 /// Receives reports from the driver, for metrics. The methods run on the driver's threads and must not block.
-pub trait Observer: Send + Sync + 'static {
+pub(crate) trait Observer: Send + Sync + 'static {
     /// The core reported a rare event.
     fn note(&self, note: Note);
     /// A group became durable.
@@ -188,32 +188,31 @@ pub trait Observer: Send + Sync + 'static {
 
 /// Counts of the reads that the driver's cache could not serve. A scan counts as one read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct ReadStats {
+pub(crate) struct ReadStats {
     /// Reads on the prefetch pool.
-    pub prefetched: u64,
+    pub(crate) prefetched: u64,
     /// Reads on the driver thread.
-    pub direct: u64,
+    pub(crate) direct: u64,
     /// Reads on the driver thread that took so long that they probably waited for the disk.
-    pub blocking: u64,
+    pub(crate) blocking: u64,
 }
 
 /// Statistics of one committed group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct GroupStats {
+pub(crate) struct GroupStats {
     /// The number of steps that added a write or an output to the group.
-    pub events: usize,
+    pub(crate) events: usize,
     /// The number of records that the group changed. Several writes to one record count once.
-    pub writes: usize,
+    pub(crate) writes: usize,
     /// The total size of the keys and values of those records.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The time to apply and sync the batch.
-    pub took: Duration,
+    pub(crate) took: Duration,
 }
 
 /// Whether the node accepts writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Condition {
+pub(crate) enum Condition {
     /// The disk works and accepts writes.
     Serving,
     /// The disk is full. The node rejects writes that add data. If even its reserve runs out, it serves only eventual reads.
@@ -227,7 +226,7 @@ pub enum Condition {
 }
 
 /// Returns a new start number for the node. The number is durable when the function returns.
-pub type NextStart = Box<dyn FnMut() -> io::Result<u64> + Send>;
+pub(crate) type NextStart = Box<dyn FnMut() -> io::Result<u64> + Send>;
 
 /// The arguments of [`spawn`].
 pub(crate) struct DriverParts {
@@ -252,7 +251,7 @@ pub(crate) struct DriverParts {
 
 /// A running driver. Dropping it without [`Driver::stop`] acts like killing the process: pending writes are lost, and the replies and
 /// messages that wait for them are not sent.
-pub struct Driver {
+pub(crate) struct Driver {
     handle: DriverHandle,
     progress: Arc<GroupProgress>,
     thread: Option<JoinHandle<()>>,
@@ -339,7 +338,7 @@ impl Drop for CloseAtEnd {
 
 impl Driver {
     /// Returns a handle for sending requests and events to the driver.
-    pub fn handle(&self) -> DriverHandle {
+    pub(crate) fn handle(&self) -> DriverHandle {
         self.handle.clone()
     }
 
@@ -347,7 +346,7 @@ impl Driver {
     ///
     /// # Errors
     /// [`Stuck`] if stopping takes longer than `within`. Acknowledged writes are durable even then.
-    pub async fn stop(mut self, within: Duration) -> Result<(), Stuck> {
+    pub(crate) async fn stop(mut self, within: Duration) -> Result<(), Stuck> {
         self.handle.mailbox.stop();
         let Some(thread) = self.thread.take() else {
             return Ok(());
@@ -372,7 +371,7 @@ impl Drop for Driver {
 
 /// A handle through which any task can send requests and events to the driver.
 #[derive(Clone)]
-pub struct DriverHandle {
+pub(crate) struct DriverHandle {
     mailbox: Arc<Mailbox>,
     /// Weak, so that the store closes when the driver ends, even if handles remain.
     store: Weak<dyn Store>,
@@ -544,12 +543,12 @@ impl DriverHandle {
     }
 
     /// Reports that a connection to a peer was established.
-    pub fn link_up(&self, node: NodeId) {
+    pub(crate) fn link_up(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkUp(node)));
     }
 
     /// Reports that the connection to a peer was lost.
-    pub fn link_down(&self, node: NodeId) {
+    pub(crate) fn link_down(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkDown(node)));
     }
 
@@ -567,7 +566,7 @@ impl DriverHandle {
     }
 
     /// Starts to compare all rows with every peer. Differences are repaired if `mend` is set, and otherwise only counted.
-    pub fn repair(&self, mend: bool) {
+    pub(crate) fn repair(&self, mend: bool) {
         self.mailbox.put(Mail::Event(Event::Repair { mend }));
     }
 
@@ -578,13 +577,13 @@ impl DriverHandle {
 
     /// Asks the core to evict a region that will not return soon, so that tombstone collection continues without that region. Nothing
     /// happens if the core rejects the eviction.
-    pub fn evict(&self, region: RegionId) {
+    pub(crate) fn evict(&self, region: RegionId) {
         self.mailbox.put(Mail::Event(Event::Evict(region)));
     }
 
     /// Reports that the node has merged all *late writes* (`late.rs`): the writes that remained only in its old stores when its region was
     /// evicted.
-    pub fn late_merged(&self) {
+    pub(crate) fn late_merged(&self) {
         self.mailbox.put(Mail::Event(Event::LateMerged));
     }
 
@@ -628,7 +627,7 @@ impl DriverHandle {
     }
 
     /// Waits until the node learns that its region was evicted, which makes its store outdated.
-    pub async fn outdated(&self) -> Eviction {
+    pub(crate) async fn outdated(&self) -> Eviction {
         let mut condition = self.condition.clone();
         loop {
             if let Condition::Outdated(eviction) = *condition.borrow_and_update() {
@@ -641,7 +640,7 @@ impl DriverHandle {
     }
 
     /// The replica's latest status, which is at most about [`STATUS_INTERVAL`](crate::limits::STATUS_INTERVAL) old.
-    pub fn status(&self) -> Arc<Status> {
+    pub(crate) fn status(&self) -> Arc<Status> {
         Arc::clone(&self.status.borrow())
     }
 
@@ -661,7 +660,7 @@ impl DriverHandle {
     }
 
     /// Waits for a status that this handle has not seen yet, or until the driver ends.
-    pub async fn status_changed(&mut self) {
+    pub(crate) async fn status_changed(&mut self) {
         self.next_status().await;
     }
 
@@ -671,7 +670,7 @@ impl DriverHandle {
     }
 
     /// The node's current condition, which shows whether its disk allows it to accept writes.
-    pub fn condition(&self) -> Condition {
+    pub(crate) fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
 
@@ -682,7 +681,7 @@ impl DriverHandle {
     }
 
     /// Waits until the driver has ended, for any reason.
-    pub async fn ended(&self) {
+    pub(crate) async fn ended(&self) {
         let mut condition = self.condition.clone();
         while condition.changed().await.is_ok() {}
     }
@@ -795,7 +794,7 @@ impl DriverHandle {
     }
 
     /// The current *cluster time*, which runs steadily. Use it to measure durations and to compare with timestamps in requests.
-    pub fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         self.status.borrow().time(now())
     }
 

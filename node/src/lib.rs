@@ -104,7 +104,7 @@ pub mod configuration;
 mod dates;
 pub mod defaults;
 mod disk;
-pub mod driver;
+mod driver;
 mod earlier_defaults;
 pub mod endpoint;
 mod failure;

@@ -47,7 +47,6 @@ pub struct Source {
 
 /// What [`Source::read`] has found.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Salvaged {
     /// The number of intact rows, including deleted rows.
     pub rows: u64,

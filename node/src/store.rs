@@ -116,12 +116,11 @@ pub trait View: Send + Sync {
         from: &[u8],
         to: Option<&[u8]>,
         visit: &mut VisitEach<'_>,
-    ) -> Result<(), StoreError>;
+    ) -> Result<(), StoreError> {
+        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
+    }
 
     /// Visits the same pairs as [`View::scan_each`], in the given order.
-    ///
-    /// The default implementation reads the whole range before a descending scan visits its first pair. Every store that [`open`]
-    /// returns overrides it.
     ///
     /// # Errors
     /// As [`View::scan_each`].
@@ -132,19 +131,7 @@ pub trait View: Send + Sync {
         to: Option<&[u8]>,
         order: Order,
         visit: &mut VisitEach<'_>,
-    ) -> Result<(), StoreError> {
-        if !order.is_descending() {
-            return self.scan_each(family, from, to, visit);
-        }
-        let mut pairs = Vec::new();
-        self.scan_each(family, from, to, &mut |key, value| {
-            pairs.push((key.to_vec(), value));
-            ControlFlow::Continue(())
-        })?;
-        let mut pairs = pairs.into_iter().rev();
-        let _ = pairs.try_for_each(|(key, value)| visit(&key, value));
-        Ok(())
-    }
+    ) -> Result<(), StoreError>;
 
     /// Like [`View::scan_each`], but ends at the first unreadable record.
     ///

@@ -45,7 +45,6 @@ use crate::lock::lock;
 
 /// A part of the memory budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum BudgetPart {
     /// The bodies of requests. Wait for this part only while holding no charge.
     Requests,

@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 ///
 /// The wall clock is read through the C library, so that tools such as `faketime` can change it for one process.
 /// The monotonic clock is read directly from the kernel, so that those tools do not affect it.
-pub fn now() -> Now {
+pub(crate) fn now() -> Now {
     // A wall clock before 1970 counts as 1970. The node is then far behind every peer, and rejects the peers'
     // clocks as too far ahead.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);

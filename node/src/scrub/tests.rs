@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use hansa_consistency::key::KeyspaceId;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Damaged, Write};
 
 use super::*;
@@ -54,16 +55,17 @@ impl View for Faulty {
         self.0.get(family, key)
     }
 
-    fn scan_each(
+    fn scan_each_ordered(
         &self,
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
         let (faulty, failed) = (row(7), Cell::new(None));
         self.0
-            .scan_each(family, from, to, &mut |key, value| match self.2 {
+            .scan_each_ordered(family, from, to, order, &mut |key, value| match self.2 {
                 _ if family != self.1 || key != &faulty.as_bytes()[..] => visit(key, value),
                 Fault::Checksum => {
                     let (name, what) =

@@ -205,16 +205,6 @@ impl<R: RawStore> View for Checked<R> {
         get(&self.raw, self.keys.as_deref(), family, key)
     }
 
-    fn scan_each(
-        &self,
-        family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut VisitEach<'_>,
-    ) -> Result<(), StoreError> {
-        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
-    }
-
     fn scan_each_ordered(
         &self,
         family: Family,
@@ -238,16 +228,6 @@ struct CheckedView {
 impl View for CheckedView {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         get(&*self.raw, self.keys.as_deref(), family, key)
-    }
-
-    fn scan_each(
-        &self,
-        family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut VisitEach<'_>,
-    ) -> Result<(), StoreError> {
-        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
     }
 
     fn scan_each_ordered(

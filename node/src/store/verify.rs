@@ -24,7 +24,6 @@ const LOOKUP_EVERY: u64 = 1024;
 
 /// How much of its store a node verifies at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum Verification {
     /// Verifies the metadata. Verifies all records only in special cases, such as a small store, earlier damage or a disk failure.
     #[default]
@@ -194,6 +193,8 @@ mod tests {
 
     use hansa_consistency::port::Write;
 
+    use hansa_consistency::key::Order;
+
     use super::*;
     use crate::store::{Engine, Options, Store, VisitEach, open};
 
@@ -231,11 +232,12 @@ mod tests {
             )))
         }
 
-        fn scan_each(
+        fn scan_each_ordered(
             &self,
             family: Family,
             from: &[u8],
             _: Option<&[u8]>,
+            _: Order,
             _: &mut VisitEach<'_>,
         ) -> Result<(), StoreError> {
             self.get(family, from).map(drop)
@@ -268,14 +270,15 @@ mod tests {
             })
         }
 
-        fn scan_each(
+        fn scan_each_ordered(
             &self,
             family: Family,
             from: &[u8],
             to: Option<&[u8]>,
+            order: Order,
             visit: &mut VisitEach<'_>,
         ) -> Result<(), StoreError> {
-            self.0.scan_each(family, from, to, visit)
+            self.0.scan_each_ordered(family, from, to, order, visit)
         }
     }
 

@@ -141,7 +141,6 @@ fn command_to(command: Command) -> Option<WireCommand> {
                 to: range.end().clone(),
                 limit: scan.limit as u32,
             };
-            // A descending scan is a separate command, because an older node would ignore a new `order` field and return the wrong rows.
             match scan.order.is_descending() {
                 true => WireCommand::DescendingScan(forwarded),
                 false => WireCommand::Scan(forwarded),

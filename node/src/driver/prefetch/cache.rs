@@ -388,16 +388,6 @@ impl View for CachedView<'_> {
         Ok(value)
     }
 
-    fn scan_each(
-        &self,
-        family: Family,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut VisitEach<'_>,
-    ) -> Result<(), StoreError> {
-        self.scan_each_ordered(family, from, to, Order::Ascending, visit)
-    }
-
     fn scan_each_ordered(
         &self,
         family: Family,

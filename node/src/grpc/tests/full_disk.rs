@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, ThreadId};
 
 use bytes::Bytes;
+use hansa_consistency::key::Order;
 use hansa_consistency::port::{Family, Write};
 use tokio::sync::Notify;
 
@@ -34,14 +35,15 @@ impl View for NearlyFull {
         self.inner.get(family, key)
     }
 
-    fn scan_each(
+    fn scan_each_ordered(
         &self,
         family: Family,
         from: &[u8],
         to: Option<&[u8]>,
+        order: Order,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
-        self.inner.scan_each(family, from, to, visit)
+        self.inner.scan_each_ordered(family, from, to, order, visit)
     }
 }
 

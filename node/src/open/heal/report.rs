@@ -22,7 +22,6 @@ const REPORT: &str = "report";
 
 /// A range of one shard in which rows may be missing, or may show an older version. The bounds are inclusive.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub struct LostKeys {
     /// The name of the keyspace.
     pub keyspace: String,

@@ -236,11 +236,12 @@ impl View for Unreadable {
         Err(Unreadable::error())
     }
 
-    fn scan_each(
+    fn scan_each_ordered(
         &self,
         _: Family,
         _: &[u8],
         _: Option<&[u8]>,
+        _: Order,
         visit: &mut VisitEach<'_>,
     ) -> Result<(), StoreError> {
         let damaged = Damaged {
