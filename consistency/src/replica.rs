@@ -104,7 +104,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::{Clock, ClockAhead, Hlc, Now};
 use crate::effect::Effect;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
@@ -405,7 +404,7 @@ impl Replica {
             configuration: self.version(),
             hlc: self.clock.read(step.now),
             clocks: is_heartbeat.then(|| self.time.clock_report(step.now.monotonic)),
-            marks_weak_writes: is_heartbeat && self.allows(Capability::WeakWriteMarks),
+            marks_weak_writes: is_heartbeat,
             also: Vec::new(),
             message,
         }

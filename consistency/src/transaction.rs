@@ -183,7 +183,7 @@ pub struct Call {
     pub context: Context,
     /// The client's ID for the transaction, which makes a retry safe.
     pub request_id: Option<RequestId>,
-    /// The digests of the conditions and changes in two stored formats. A record gets the first. A call that finds a record with neither is
+    /// The [digests](Item::digests) of the conditions and changes. A record gets the first. A call that finds a record with neither is
     /// rejected instead of replayed.
     pub digests: [u64; 2],
     /// Whether an earlier call may have had the same request ID.
@@ -204,10 +204,6 @@ pub struct Call {
     pub quorums: Quorums,
     /// The unit of time of the farthest of those quorums, which [`Call::measure_link`] sets.
     pub unit: TimeUnit,
-    /// Whether the cluster allows `Capability::TransactionGroups`.
-    pub allows_groups: bool,
-    /// Whether the cluster allows `Capability::SessionsInOutage`. Local reads then wait for the token as a strong request does.
-    pub allows_session_reads: bool,
     /// Whether a keyspace is restricted to some regions. The keys of the call must then not reach a record in another keyspace.
     pub is_restricted: bool,
     /// How long the node's recent cleanups took. Intents time out later than that, or recoveries would add to an overload.
@@ -239,8 +235,6 @@ impl Call {
             keyspaces: BTreeMap::new(),
             quorums: Quorums::new(),
             unit: TimeUnit::MIN,
-            allows_groups: false,
-            allows_session_reads: false,
             is_restricted: false,
             cleanup_time: Duration::ZERO,
             read_bytes_max: TRANSACTION_BYTES_MAX,
@@ -248,9 +242,8 @@ impl Call {
         }
     }
 
-    /// Adds what the coordinator must know about the cluster. Without it, the call is served as in stored format 4.
-    pub fn describe(&mut self, topology: &Topology, allows_groups: bool) {
-        self.allows_groups = allows_groups;
+    /// Adds what the coordinator must know about the cluster.
+    pub fn describe(&mut self, topology: &Topology) {
         self.keyspaces.clear();
         for id in self.targets.iter().map(|it| it.row.shard().keyspace) {
             self.keyspaces.entry(id).or_insert_with(|| KeyspaceFacts {
@@ -262,11 +255,11 @@ impl Call {
         self.quorums = keyspaces.map(|it| it.voters.clone()).collect();
     }
 
-    /// The request that reads a row from the nearest replica, in the call's session.
+    /// The request that reads a row from the nearest replica, in the call's session. It waits for the token as a strong request does.
     pub fn local_read(&self, row: &Row) -> Request {
-        let command = match self.allows_session_reads && !self.context.is_empty() {
-            true => Command::Intent(row.clone(), IntentStep::Read),
-            false => Command::Get(row.clone()),
+        let command = match self.context.is_empty() {
+            true => Command::Get(row.clone()),
+            false => Command::Intent(row.clone(), IntentStep::Read),
         };
         // A session read can wait for another region.
         let level = match self.region {
@@ -362,7 +355,7 @@ pub struct Write {
     /// The value's time to live, or `None` for the keyspace's default.
     pub ttl: Option<Duration>,
     /// Whether the value takes the expiry of the value that it replaces. `ttl` then applies only if the row is absent. The target must
-    /// be read, and the cluster must write stored format 5.
+    /// be read.
     pub keeps_ttl: bool,
 }
 

@@ -102,7 +102,7 @@ pub struct Prepare {
     /// The new value, `Some(None)` for a delete, or `None` for a check.
     pub write: Option<Option<Bytes>>,
     /// The successive writes of combined transactions, or one write that keeps its expiry. The last one has the value of `write`. Empty
-    /// for any other prepare, and always before stored format 5.
+    /// for any other prepare.
     pub versions: Vec<NewVersion>,
 }
 
@@ -191,11 +191,6 @@ impl IntentStep {
             IntentStep::RejectRetries(_) => "reject_retries",
             IntentStep::Settle { .. } => "settle",
         }
-    }
-
-    /// Whether the step starts an attempt that nodes of an older stored format would misread.
-    pub fn needs_transaction_groups(&self) -> bool {
-        matches!(self, IntentStep::Prepare(it) if !it.versions.is_empty() || it.owner.rows.contains(&it.owner.record))
     }
 
     /// Whether the step can leave a claim on its row.

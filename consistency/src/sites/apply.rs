@@ -14,7 +14,6 @@ use super::fault::Fault;
 use super::host::HubHost;
 use super::messages::{Content, KeyspaceOrigin, Page, SiteStatus, UploadRequest, atomic_groups};
 use super::record::{Counters, PageUpload, Pins, UploadRecord, change_record, pin_key};
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{KeyError, Row};
 use crate::limits::{ATOMIC_BYTES_MAX, ATOMIC_CHANGES_MAX, CLOCK_AHEAD_MAX_MS, VALUE_BYTES_MAX};
@@ -160,15 +159,9 @@ pub async fn apply_page<H: HubHost>(
         host.merge(states).await.map_err(H::partly_applied)?;
     }
     let pin_claims = read.0.pin_claims();
-    let cluster_ms = host
-        .allows(Capability::RestoreRecords)
-        .then(|| host.hlc().ms());
+    let cluster_ms = host.hlc().ms();
     let finish = |record: &UploadRecord| {
-        let finished = record.unpin_and_finish(&upload, pin_claims, host.wall_ms())?;
-        Ok(finished.map(|it| match cluster_ms {
-            Some(ms) => it.with_details(&upload, ms),
-            None => it,
-        }))
+        record.unpin_and_finish(&upload, pin_claims, host.wall_ms(), cluster_ms)
     };
     let (record, _) = change_record(host, read, finish)
         .await

@@ -14,7 +14,6 @@ use super::messages::{
 };
 use super::outbox::Outbox;
 use super::record::UploadRecord;
-use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{KeyspaceId, Row};
 use crate::mutants::Rules;
@@ -88,9 +87,6 @@ pub trait HubHost: RecordHost {
 
     /// The node's wall clock, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
-
-    /// Whether the cluster is known to allow the capability.
-    fn allows(&self, capability: Capability) -> bool;
 }
 
 /// The encoding of a stored record.

@@ -139,17 +139,6 @@ impl UploadRecord {
         last.and_then(|it| it.applied_ms).unwrap_or(0)
     }
 
-    /// Adds what stored format 5 records about a page that has just been applied.
-    pub(super) fn with_details(mut self, upload: &PageUpload<'_>, cluster_ms: u64) -> UploadRecord {
-        if let Some(last) = self.last.get_mut(&upload.request.page.keyspace) {
-            last.applied_ms = Some(cluster_ms);
-        }
-        if let Some(report) = &upload.status.report {
-            self.report.clone_from(report);
-        }
-        self
-    }
-
     pub(super) fn pin_claims(&self) -> u64 {
         self.pin_claims
     }
@@ -190,6 +179,7 @@ impl UploadRecord {
         upload: &PageUpload<'_>,
         pin_claims: u64,
         now_ms: u64,
+        cluster_ms: u64,
     ) -> Result<Option<UploadRecord>, Fault> {
         let pin_claims = match upload.rules.broken(Mutant::SiteFinishAfterOtherClaim) {
             true => self.pin_claims,
@@ -202,7 +192,7 @@ impl UploadRecord {
         if upload.rules.broken(Mutant::SitePageUnpinsAllRows) {
             next.pins.clear();
         }
-        Ok(next.after_applying(upload.status, &upload.request.page, now_ms))
+        Ok(next.after_applying(upload.status, &upload.request.page, now_ms, cluster_ms))
     }
 
     /// Returns the record with this page as the last one, or `None` if another request has finished the page.
@@ -261,11 +251,16 @@ impl UploadRecord {
         status: &SiteStatus,
         page: &Page,
         now_ms: u64,
+        cluster_ms: u64,
     ) -> Option<UploadRecord> {
-        self.last
+        let last = self
+            .last
             .get_mut(&page.keyspace)
-            .filter(|it| !it.is_applied)?
-            .is_applied = true;
+            .filter(|it| !it.is_applied)?;
+        (last.is_applied, last.applied_ms) = (true, Some(cluster_ms));
+        if let Some(report) = &status.report {
+            self.report.clone_from(report);
+        }
         if !page.rows.is_empty() {
             (self.last_page_ms, self.pages) = (now_ms, self.pages + 1);
         }

@@ -69,8 +69,8 @@ impl Item {
         )
     }
 
-    /// Two digests of the row, the condition and the change: that of stored format 4, and that of stored format 6. The first can be equal
-    /// for different items with values of three bytes, because nearby seeds only permute such inputs.
+    /// Two digests of the row, the condition and the change. The second only recognizes records from before stored format 6. It can be
+    /// equal for different items with values of three bytes, because nearby seeds only permute such inputs.
     pub fn digests(&self) -> [u64; 2] {
         let hash = |bytes: &[u8], kind: u64| [kind, xxh3_64_with_seed(bytes, kind)];
         let condition = match &self.condition {
@@ -88,7 +88,7 @@ impl Item {
         };
         let parts = [condition, change].map(|it| it.map(u64::to_le_bytes));
         let both = xxh3_64(parts.as_flattened().as_flattened());
-        [condition[1] ^ change[1], both].map(|seed| xxh3_64_with_seed(self.row.as_bytes(), seed))
+        [both, condition[1] ^ change[1]].map(|seed| xxh3_64_with_seed(self.row.as_bytes(), seed))
     }
 
     /// The sums of the digests of several items, which do not depend on their order.

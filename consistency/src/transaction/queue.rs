@@ -141,10 +141,9 @@ impl Call {
     /// Whether this call can commit in one attempt with the first call of a group in its lane.
     fn may_join(&self, first: &Call) -> bool {
         // The stamps of a regional keyspace have no strong versions, which order the writes of one prepare.
-        let is_combinable = |it: &Call| it.allows_groups && it.region.is_none();
         let is_restricted = self.is_restricted || first.is_restricted;
-        is_combinable(self)
-            && is_combinable(first)
+        self.region.is_none()
+            && first.region.is_none()
             && self.catalog == first.catalog
             && (!is_restricted || self.keyspaces.keys().eq(first.keyspaces.keys()))
     }

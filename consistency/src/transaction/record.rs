@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn record_is_replayed_across_a_switch_of_the_stored_format() {
+    fn record_with_either_digest_of_a_call_is_replayed() {
         let record = |digests: [u64; 2]| {
             let target = Target {
                 row: Row::numbered(0, 8),

@@ -71,7 +71,7 @@ fn items(row: &Row, texts: &[&'static str]) -> Vec<Item> {
 fn digest_of_an_item_depends_on_its_row_its_condition_and_its_change() {
     let rows = [row("1", "2"), row("2", "1"), row("12", "")];
     let all = rows.iter().flat_map(|it| items(it, &TEXTS));
-    assert_distinct(all.collect(), |it| it.digests()[1]);
+    assert_distinct(all.collect(), |it| it.digests()[0]);
 }
 
 /// Digests are stored, so they must never change.
@@ -80,14 +80,14 @@ fn digests_of_an_item_are_stable() {
     let item = items(&row("1", "2"), &TEXTS).pop().unwrap();
     assert_eq!(
         item.digests(),
-        [17_428_074_337_320_304_685, 12_625_647_250_472_057_587]
+        [12_625_647_250_472_057_587, 17_428_074_337_320_304_685]
     );
 }
 
 #[test]
 fn digest_of_a_transaction_depends_on_the_row_of_each_condition_and_change() {
     let [first, second] = ["1", "2"].map(|it| items(&row(it, ""), &TEXTS[..3]));
-    let sum = |(a, b): &(Item, Item)| Item::sum_of_digests([a, b])[1];
+    let sum = |(a, b): &(Item, Item)| Item::sum_of_digests([a, b])[0];
     assert_distinct(pairs(&first, &second), sum);
 }
 

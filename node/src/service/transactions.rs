@@ -205,11 +205,7 @@ impl Service {
         // If the format is known to be older, the core rejects the first step.
         self.await_allows(Capability::Transactions, call.deadline)
             .await?;
-        call.describe(names.topology(), self.allows(Capability::TransactionGroups));
-        call.allows_session_reads = self.allows(Capability::SessionsInOutage);
-        if self.allows(Capability::ExactDigests) {
-            call.digests.reverse();
-        }
+        call.describe(names.topology());
         call.measure_link(&self.driver.status());
         self.plan_transaction(call);
         for target in &call.targets {

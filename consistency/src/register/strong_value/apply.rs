@@ -258,8 +258,8 @@ impl StrongValue {
                 let after = self.bundle().ok()?.written(&alteration.writes)?;
                 register(after.stored())
             }
-            // A *reset* cancels the observed increments, and needs stored format 3. A counter that already contains one proves that all
-            // nodes can read that format, so write a reset even if the node that received the delete does not know this yet.
+            // A *reset* cancels the observed increments. Only a node of version 0.5.0 that has started with an empty disk, and has not
+            // learned the cluster's format yet, proposes `Delete` for a counter.
             Action::Delete if self.state.as_ref().is_some_and(State::has_reset) => {
                 Some(State::counter_reset(self.state.as_ref()))
             }

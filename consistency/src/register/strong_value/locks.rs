@@ -163,12 +163,12 @@ impl StrongValue {
     }
 
     /// The answer to a step that this value has blocked.
-    pub(crate) fn locked(&self, step: Option<&IntentStep>, has_groups: bool) -> IntentAnswer {
+    pub(crate) fn locked(&self, step: Option<&IntentStep>) -> IntentAnswer {
         let ahead: Vec<&Claim> = match step {
             Some(IntentStep::Prepare(it)) => self.locks.ahead_of(Some(it.priority)).collect(),
             _ => Vec::new(),
         };
-        let groups = ahead.iter().filter(|it| has_groups && it.is_transaction);
+        let groups = ahead.iter().filter(|it| it.is_transaction);
         let states = self
             .intents()
             .iter()

@@ -10,7 +10,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::effect::Note;
 use crate::index::{IndexPage, IndexQuery};
 use crate::key::{NodeId, ShardId, shard_of};
@@ -97,10 +96,6 @@ impl Replica {
         }
         if !query.shards.is_empty() {
             return self.serve_index_part(step, id);
-        }
-        // Peers may not understand the query. A new store also has an older format until it has heard from them.
-        if !self.allows(Capability::Indexes) {
-            return self.refuse(step, id, Reason::IndexBuilding, BUILDING);
         }
         let shards = self.queried_shards(query);
         if let Some(job) = self.jobs.get_mut(&id) {

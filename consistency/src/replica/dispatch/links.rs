@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::NodeId;
@@ -156,10 +155,7 @@ impl Replica {
         for roster in &heartbeat.rosters {
             self.learn_roster(step, roster);
         }
-        let is_partly_confirmed = heartbeat.remembers
-            && !heartbeat.votes
-            && !heartbeat.lost
-            && self.allows(Capability::PartialConfirmation);
+        let is_partly_confirmed = heartbeat.remembers && !heartbeat.votes && !heartbeat.lost;
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };

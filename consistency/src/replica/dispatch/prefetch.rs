@@ -306,7 +306,7 @@ impl Replica {
         let reader = self.listing_reader(query.extent().2, reads);
         let step = Step::new(now, &reader);
         let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
-        let omits = self.omits_dead_rows();
+        let omits = true;
         let listed = match query {
             RangeQuery::Scan(_) => self.list_strong(&step, query, bytes_max, at, omits),
             RangeQuery::Index(it) => self.list_strong_entries(&step, it, bytes_max, at, omits),

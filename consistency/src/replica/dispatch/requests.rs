@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::effect::Note;
 use crate::key::{OpId, ShardId};
 use crate::register::intent::IntentStep;
@@ -11,7 +10,7 @@ use crate::request::{Command, Level, Reason, Refusal, Request};
 
 use crate::replica::eventual::{atomic, shared_entry};
 use crate::replica::pending::{JobId, Requester};
-use crate::replica::replies::{from_the_future, strong_level_name};
+use crate::replica::replies::from_the_future;
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer, admission};
 
@@ -133,8 +132,7 @@ impl Replica {
     /// Whether this replica can accept puts that share an entry now. They are never forwarded, and never wait for their session.
     fn may_share_entry(&self, now: Duration, id: JobId, request: &Request) -> bool {
         let shard = request.command.shard();
-        self.allows(Capability::SharedEntries)
-            && self.serves_request(request)
+        self.serves_request(request)
             && self.region_reachable(now, shard)
             && self.full_disk_refusal(id).is_none()
             && self.covers_for(now, id, shard)
@@ -142,43 +140,11 @@ impl Replica {
 
     /// Validates a request, and checks that this node is in a state to serve it.
     fn admit(&self, request: &Request) -> Result<(), Refusal> {
-        self.check_merge_format(&request.command)?;
         match &request.command {
             _ if request.shares_entry() => shared_entry::check(request),
             Command::Atomic(key, changes) => atomic::check(&self.topology, request, key, changes),
             _ => admission::check(&self.topology, request),
         }?;
-        self.check_expiry_format(&request.command)?;
-        self.check_keep_ttl_format(request)?;
-        self.check_touch_format(&request.command)?;
-        if matches!(request.command, Command::Intent(..)) && !self.allows(Capability::Transactions)
-        {
-            return Err(Refusal::not_applied(
-                Reason::Invalid,
-                "transactions require stored format 4, so nothing was applied; upgrade and start every node of this cluster, \
-                 and remove the setting `format_max`",
-            ));
-        }
-        // The error is temporary, because the coordinator's node can learn of the switch before this node does.
-        if matches!(&request.command, Command::Intent(_, step) if step.needs_transaction_groups())
-            && !self.allows(Capability::TransactionGroups)
-        {
-            return Err(Refusal::not_applied(
-                Reason::NotHere,
-                "the transaction requires stored format 5, which one of its replicas does not write yet; retry, or try another \
-                 node. If the error persists, upgrade and start every node of this cluster, and remove the setting `format_max`",
-            ));
-        }
-        let is_strong_scan =
-            request.level == Level::Strong && matches!(request.command, Command::Scan(_));
-        if is_strong_scan && !self.allows(Capability::StrongScans) {
-            let strong = strong_level_name(&self.topology, request.command.shard().keyspace);
-            let message = format!(
-                "scans at level {strong} require stored format 4; read at level eventual or session, or upgrade and start every \
-                 node of this cluster, and remove the setting `format_max`"
-            );
-            return Err(Refusal::not_applied(Reason::LevelNotSupported, message));
-        }
         self.admit_in_shard(request, request.command.shard())?;
         self.check_plan(request)
     }

@@ -1,10 +1,9 @@
 //! Eventual and session writes that depend on a row's expiry: writes to counters and set elements that have a time to live
 //! (`value/expiring.rs`), and puts that keep the expiry of a register.
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
-use crate::request::{Command, Reason, Refusal, Request};
+use crate::request::{Command, Refusal, Request};
 use crate::topology::ValueType;
 use crate::value::{Actor, Element, State, Update, Writer};
 use crate::version::Dot;
@@ -13,45 +12,6 @@ use crate::replica::Replica;
 use crate::replica::replies::overflow;
 
 impl Replica {
-    /// Rejects a write of any level that would store an expiry time which some nodes may not be able to decode.
-    pub(crate) fn check_expiry_format(&self, command: &Command) -> Result<(), Refusal> {
-        if self.allows(Capability::ExpiringCollections) || command.is_read() {
-            return Ok(());
-        }
-        if let Command::Atomic(_, changes) = command {
-            return changes
-                .iter()
-                .try_for_each(|change| self.check_expiry_format(change));
-        }
-        let keyspace = self.topology.keyspace(command.shard().keyspace);
-        let holds = keyspace
-            .filter(|it| it.ttl.is_some())
-            .and_then(|it| it.holds(command.row()?));
-        match holds {
-            Some(ValueType::Counter | ValueType::Set) => Err(Refusal::not_applied(
-                Reason::NotHere,
-                "a time to live for counters and sets requires stored format 3, which this node does not write yet, so \
-                 nothing was written; upgrade and start all nodes, remove any `format_max` setting, and retry",
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    /// Rejects a write of any level that keeps the expiry while an older node could receive it. Such a node ignores the option in a
-    /// forwarded request, and cannot decode it in a strong operation.
-    ///
-    /// The error is temporary, because the node that forwarded the request can learn of the format before this node does.
-    pub(crate) fn check_keep_ttl_format(&self, request: &Request) -> Result<(), Refusal> {
-        if !request.keeps_ttl || self.allows(Capability::KeepTtl) {
-            return Ok(());
-        }
-        Err(Refusal::not_applied(
-            Reason::NotHere,
-            "`keep_ttl` requires stored format 5, which this node does not write yet, so nothing was written; retry, or try \
-             another node. If the error persists, upgrade and start every node of this cluster, and remove the setting `format_max`",
-        ))
-    }
-
     /// The write that a new put of a register replaces: the `applied` state, or a newer write in this node's uncommitted log entries.
     pub(super) fn newest_register_write<'a>(
         &'a self,

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::index::{IndexPage, IndexQuery};
@@ -420,8 +419,14 @@ impl Replica {
                 register(Some(value.clone())).keeping_expiry(replaced, hlc)
             }
             Command::Put(_, value) => register(Some(value.clone())),
-            Command::Delete(row) if value_type == Some(ValueType::Counter) => {
-                self.delete_counter(before, row, dot.origin)?
+            #[cfg(feature = "mutants")]
+            Command::Delete(row)
+                if value_type == Some(ValueType::Counter) && self.delete_subtracts(before) =>
+            {
+                self.subtract_observed(before, row, dot.origin)?
+            }
+            Command::Delete(_) if value_type == Some(ValueType::Counter) => {
+                State::counter_reset(before)
             }
             Command::Delete(_) => register(None),
             Command::Increment(row, amount) if value_type == Some(ValueType::Quota) => {
@@ -477,32 +482,9 @@ impl Replica {
         element.remove_observed()
     }
 
-    /// Whether a delete of a counter writes a *reset*, a state that cancels the observed increments. Until all nodes can read resets, a
-    /// delete subtracts the observed value instead.
-    pub(crate) fn resets_counters(&self) -> bool {
-        self.allows(Capability::CounterResets) && !self.rules.broken(Mutant::CounterDeleteSubtracts)
-    }
-
-    /// The change that cancels the increments that this replica has applied.
-    fn delete_counter(
-        &self,
-        before: Option<&State>,
-        row: &Row,
-        origin: Origin,
-    ) -> Result<State, Refusal> {
-        // A counter that already contains a reset proves that all nodes can read stored format 3, so write a reset even if this node has
-        // not learned of that format yet.
-        if self.resets_counters() || before.is_some_and(State::has_reset) {
-            return Ok(State::counter_reset(before));
-        }
-        let observed = before.map_or(Ok(0), State::total).map_err(overflow)?;
-        let amount = observed.checked_neg().ok_or(Overflow).map_err(overflow)?;
-        self.count(before, row, amount, origin)
-    }
-
     /// A change that adds `amount` to a counter. It contains the new totals of all increments and all decrements by `origin`, this node's
     /// identity as a log writer, so it is safe to apply twice.
-    fn count(
+    pub(super) fn count(
         &self,
         before: Option<&State>,
         row: &Row,

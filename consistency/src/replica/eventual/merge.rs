@@ -5,7 +5,6 @@
 //! operations get new IDs (`value/chains.rs`). The causal dependencies of the original writes are not restored, because a backup is not a
 //! snapshot of one moment.
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{ClusterId, Row, ShardId};
 use crate::limits::VALUE_BYTES_MAX;
@@ -18,21 +17,6 @@ use crate::replica::Replica;
 use crate::replica::step::Step;
 
 impl Replica {
-    /// Rejects a row of another cluster that some nodes of this cluster cannot decode yet. Such a row must not be logged or
-    /// forwarded.
-    pub(crate) fn check_merge_format(&self, command: &Command) -> Result<(), Refusal> {
-        if let Command::Merge(_, cluster, state) = command
-            && *cluster != self.topology.cluster
-            && ((state.has_reset() && !self.allows(Capability::CounterResets))
-                || (state.has_expiry() && !self.allows(Capability::ExpiringCollections)))
-        {
-            let message = "the backup contains a deleted counter, or a counter or element with a time to live, which requires \
-                stored format 3, so the row was not restored; upgrade and start every node of this cluster, then run the restore again";
-            return Err(Refusal::not_applied(Reason::Invalid, message));
-        }
-        Ok(())
-    }
-
     /// Validates a row from a backup, and advances the clock so that later local writes have higher stamps. Other commands always pass.
     pub(crate) fn admit_merge(&mut self, command: &Command) -> Result<(), Refusal> {
         let Command::Merge(row, _, state) = command else {

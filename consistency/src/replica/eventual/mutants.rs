@@ -4,13 +4,13 @@
 
 use bytes::Bytes;
 
-use crate::key::Order;
+use crate::key::{Order, Row};
 use crate::mutants::Mutant;
 use crate::record::Record;
 use crate::request::Refusal;
 use crate::session::Context;
-use crate::value::{Actor, Counter, State};
-use crate::version::Tag;
+use crate::value::{Actor, Counter, Overflow, State};
+use crate::version::{Origin, Tag};
 
 use crate::replica::Replica;
 use crate::replica::replies::overflow;
@@ -63,4 +63,23 @@ impl Replica {
 pub(super) fn counter_delta(actor: Actor, amount: i64) -> Result<State, Refusal> {
     let delta = Counter::plus((0, 0), amount).map_err(overflow)?;
     Ok(State::Counter(Counter::of(actor, delta)))
+}
+
+impl Replica {
+    /// Whether a delete of this counter subtracts its value instead of writing a reset.
+    pub(super) fn delete_subtracts(&self, before: Option<&State>) -> bool {
+        self.rules.broken(Mutant::CounterDeleteSubtracts) && !before.is_some_and(State::has_reset)
+    }
+
+    /// The change that subtracts the value that this replica has applied.
+    pub(super) fn subtract_observed(
+        &self,
+        before: Option<&State>,
+        row: &Row,
+        origin: Origin,
+    ) -> Result<State, Refusal> {
+        let observed = before.map_or(Ok(0), State::total).map_err(overflow)?;
+        let amount = observed.checked_neg().ok_or(Overflow).map_err(overflow)?;
+        self.count(before, row, amount, origin)
+    }
 }

@@ -3,11 +3,10 @@
 //! A touch always appends an entry, even if it changes nothing. Retries and `ack_regions` therefore work as for any other write. It builds
 //! only on the applied row, because it must not spread a write that may never be committed.
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::record::Change;
-use crate::request::{Answer, Command, Reason, Refusal, Request};
+use crate::request::{Answer, Command, Refusal, Request};
 use crate::value::Touch;
 use crate::version::Ballot;
 
@@ -15,20 +14,6 @@ use crate::replica::Replica;
 use crate::replica::step::Step;
 
 impl Replica {
-    /// Rejects a touch of any level while an older node could receive it. Such a node would ignore the later expiry.
-    ///
-    /// The error is temporary, because the node that forwarded the request can learn of the format before this node does.
-    pub(crate) fn check_touch_format(&self, command: &Command) -> Result<(), Refusal> {
-        if !matches!(command, Command::Touch(_)) || self.allows(Capability::Touch) {
-            return Ok(());
-        }
-        Err(Refusal::not_applied(
-            Reason::NotHere,
-            "`touch` requires stored format 6, which this node does not write yet, so nothing was written; retry, or try \
-             another node. If the error persists, upgrade and start every node of this cluster, and remove the setting `format_max`",
-        ))
-    }
-
     /// If the request is a touch, returns it with the token that it would have after a read of its row. The reply reveals the row's state,
     /// and the entry can bring the value to a replica that lacks the value's dependencies.
     pub(super) fn touch_after_read(

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{Row, ShardId};
 use crate::layout;
@@ -94,9 +93,7 @@ impl Replica {
     /// The shard that the next step scans, and the key after which it starts. The shards take turns.
     pub(crate) fn next_empty_slot_search(&self, now: Now) -> Option<(ShardId, Bytes)> {
         let search = &self.maintenance.collection.empty_slots;
-        if !self.allows(Capability::EmptySlotRounds)
-            || self.maintenance.collection.has(RoundKind::EmptySlots)
-        {
+        if self.maintenance.collection.has(RoundKind::EmptySlots) {
             return None;
         }
         if search.after.is_some() {

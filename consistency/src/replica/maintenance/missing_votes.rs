@@ -8,7 +8,6 @@
 //! drops its slot. Its row shows the value's ballot and strong version. The value's request IDs are older than
 //! `Replica::request_time_bound`, because otherwise the voters that have the value do not retire the row.
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::Row;
 use crate::layout;
@@ -31,7 +30,6 @@ impl Replica {
     ) -> Option<Ballot> {
         let is_absent = |part| matches!(step.get(Family::Slot, &layout::slot(row, part)), Ok(None));
         let is_missing = row.is_internal()
-            && self.allows(Capability::Transactions)
             && !record.retired
             && record.chosen > Ballot::ZERO
             && is_absent(layout::ACCEPTED)

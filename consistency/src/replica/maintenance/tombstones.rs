@@ -40,7 +40,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
@@ -50,7 +49,7 @@ use crate::message::Message;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
-use crate::register::{Slot, StrongValue, Watermark};
+use crate::register::{Slot, Watermark};
 use crate::task::TaskKind;
 use crate::tombstone::{Collect, Collected, Finding, Step as CollectStep, Tombstone};
 use crate::version::{Ballot, Origin, Seq};
@@ -223,9 +222,8 @@ impl Replica {
                 continue;
             };
             // An empty slot is collected first, in a round of its own.
-            let is_empty = record.retired
-                && self.allows(Capability::EmptySlotRounds)
-                && slot.value.as_ref().is_some_and(|it| it.state.is_none());
+            let is_empty =
+                record.retired && slot.value.as_ref().is_some_and(|it| it.state.is_none());
             if serves && (self.has_locks(&slot) || is_empty) {
                 continue;
             }
@@ -713,12 +711,7 @@ impl Replica {
         // A proposer whose ballot was promised after the agree phase may still propose the deleted value, so such a row must
         // not be retired.
         let late = request.step > CollectStep::Agree && slot.promised > request.promised;
-        // Before stored format 4, an empty slot is dropped together with a retired row. From then on, it needs a round of its own.
-        let is_ignored = |it: &StrongValue| {
-            it.state.is_none() && !it.has_intents() && !self.allows(Capability::EmptySlotRounds)
-        };
-        let is_absent = record.as_ref().is_none_or(|it| it.retired)
-            && slot.value.as_deref().is_none_or(is_ignored);
+        let is_absent = record.as_ref().is_none_or(|it| it.retired) && slot.value.is_none();
         // An empty slot leaves no retired row. A voter without that slot may never have had it, and must accept it to raise its watermark.
         let gone = is_absent && !young && has_state;
         let missing = record

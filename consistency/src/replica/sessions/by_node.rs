@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId};
 use crate::limits::CURSOR_NODES_MAX;
@@ -31,9 +30,7 @@ struct RegionWriters {
 impl Replica {
     /// Raises the resolved timestamps of the nodes that a late writer of their region holds back.
     pub(super) fn pass_late_writers(&self, resolved: &mut Resolved) {
-        if !self.allows(Capability::NodesInTokens)
-            || self.rules.broken(Mutant::LateWriterHoldsRegion)
-        {
+        if self.rules.broken(Mutant::LateWriterHoldsRegion) {
             return;
         }
         let (mut room, mut held) = (CURSOR_NODES_MAX, resolved.times.clone());

@@ -12,7 +12,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::key::{NodeId, RegionId};
 use crate::limits::HEARTBEAT_IDLE_MS;
 use crate::request::{Applied, Level, Reason, Refusal, Request};
@@ -34,10 +33,9 @@ impl Replica {
     /// The error for a forwarded write that this replica could log, but not commit.
     pub(crate) fn cut_off_refusal(&self, now: Duration, job: &Job) -> Option<Refusal> {
         let (request, shard) = (&job.request, job.request.command.shard());
-        // Before format 5, the sender may not try another replica. A retry needs this node, which alone knows its outcome.
+        // A retry needs this node, which alone knows its outcome.
         let rejects = matches!(job.requester, Requester::Peer(..))
             && is_weak_write(request)
-            && self.allows(Capability::CutOffRejection)
             && !self.region_reachable(now, shard)
             && !self.may_reconnect(now, shard)
             && job.stage != JobStage::Begun
@@ -85,10 +83,7 @@ impl Replica {
 
     /// Forwards a job to the nearest replica in a region that has not rejected it. Returns whether there is one.
     fn forward_within(&mut self, step: &mut Step<'_>, id: JobId, region: RegionId) -> bool {
-        let job = self.jobs.get(&id);
-        let Some(job) =
-            job.filter(|it| it.may_forward && self.peers_understand(&it.request.command))
-        else {
+        let Some(job) = self.jobs.get(&id).filter(|it| it.may_forward) else {
             return false;
         };
         let (now, shard) = (step.now.monotonic, job.request.command.shard());

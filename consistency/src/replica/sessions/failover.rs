@@ -95,7 +95,6 @@ impl Replica {
             && job.stage != JobStage::Begun
             && self.is_new_request(request)
             && !self.is_about_to_leave(self.me.node)
-            && self.peers_understand(&request.command)
             && !self.rules.broken(Mutant::MinorityDoesNotForward)
     }
 

@@ -16,7 +16,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, ShardId};
 use crate::limits::CLOCK_SAMPLE_MS;
@@ -29,10 +28,7 @@ impl Replica {
     /// The replicas that commit a writer's entries, if their clocks can bound its staleness.
     fn freshness_sources(&self, shard: ShardId, writer: NodeId) -> Option<&Committers> {
         let committers = self.shards.get(&shard)?.placement.committers(writer);
-        committers.filter(|_| {
-            self.allows(Capability::RelayedFreshness)
-                && !self.rules.broken(Mutant::FreshnessNotRelayed)
-        })
+        committers.filter(|_| !self.rules.broken(Mutant::FreshnessNotRelayed))
     }
 
     /// The latest local monotonic time at which this node was fresh for a writer, according to the clocks of the writer's region.

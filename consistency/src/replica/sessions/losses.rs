@@ -14,7 +14,6 @@
 //! One mark stands for all earlier gaps, because gaps enter the configuration in the order of their ends
 //! (`membership/rejoin/lost/gaps.rs`).
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::gap::Gap;
 use crate::request::{Reason, Refusal, Reply, Request};
@@ -53,9 +52,6 @@ impl Replica {
     /// because it may have been applied. The write's reply then has the old mark, so the session's next request reports the loss. Returns
     /// whether a read failed.
     pub(crate) fn mark_losses(&self, job: &Job, result: &mut Result<Reply, Refusal>) -> bool {
-        if !self.allows(Capability::LossMarks) && job.loss_mark.is_none() {
-            return false;
-        }
         let is_session_lost =
             |it: &Result<Reply, Refusal>| matches!(it, Err(it) if it.reason == Reason::SessionLost);
         let is_reported = is_session_lost(result);

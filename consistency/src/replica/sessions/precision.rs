@@ -1,6 +1,6 @@
 //! Keeps a session from waiting for a failed node whose writes it has not seen, and keeps its token short.
 //!
-//! From stored format 5 on, a context names the node of each write in a region with several nodes (`session/nodes.rs`). Rows store such
+//! A context names the node of each write in a region with several nodes (`session/nodes.rs`). Rows store such
 //! contexts too, so reading a row adds only the nodes on which that row depends.
 //!
 //! A node is *confirmed* up to a time if the other nodes have almost certainly received its closed timestamp for that time. Waiting for
@@ -12,7 +12,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::limits::TOKEN_NODE_KEPT_MS;
@@ -59,9 +58,9 @@ impl Confirmed {
 }
 
 impl Replica {
-    /// Whether contexts may name nodes.
+    /// Whether contexts name nodes, which only a mutant prevents.
     pub(super) fn names_nodes(&self) -> bool {
-        self.allows(Capability::NodesInTokens) && !self.rules.broken(Mutant::TokenOmitsNode)
+        !self.rules.broken(Mutant::TokenOmitsNode)
     }
 
     /// How contexts name the writes of a node.

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::key::{KeyspaceId, NodeId};
 use crate::limits::STABLE_LATE_MS;
@@ -70,8 +69,7 @@ impl Replica {
         let everywhere = self
             .applied_everywhere()
             .filter(|it| self.is_report_late(*it));
-        let Some(everywhere) = everywhere.filter(|_| self.allows(Capability::StableByKeyspace))
-        else {
+        let Some(everywhere) = everywhere else {
             return;
         };
         let mut applied = self.applied_by_keyspace();

@@ -18,7 +18,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::key::{KeyspaceId, NodeId, RegionId, ShardId};
 use crate::limits::{STABLE_LATE_MS, STABLE_WITHOUT_MS};
@@ -181,10 +180,7 @@ impl Replica {
             .flat_map(|it| it.placement.readers().regions())
             .map(|(region, set)| (set, counts(*region)))
             .collect();
-        // An older node, and an older backup process, assume that every replica has the stable changes.
-        let leaves_out = settled.is_empty()
-            && self.allows(Capability::StableByKeyspace)
-            && !self.rules.broken(Mutant::StableWaitsForAll);
+        let leaves_out = settled.is_empty() && !self.rules.broken(Mutant::StableWaitsForAll);
         let by_majority = writers_only
             && (settled.is_empty() || !self.rules.broken(Mutant::WritersOnlyNeedsAllInEviction));
         let sealed = self.sealed_writers(resolved);
@@ -229,7 +225,7 @@ impl Replica {
             let says_nothing = !it.reachable(now.monotonic) || it.applied.everywhere.is_none();
             let holds = || held().any(|it| it.holders().contains(**node));
             let matters = || match needs_all {
-                true => !self.allows(Capability::StableByKeyspace) || holds(),
+                true => holds(),
                 false => writes(**node),
             };
             says_nothing && self.delays_stable(**node, it, settled) && matters()
@@ -239,8 +235,7 @@ impl Replica {
 
     /// Limits resolved timestamps to the stable timestamp.
     pub(super) fn stable(&self, now: Now, mut resolved: Resolved, level: ChangeLevel) -> Resolved {
-        let writers_only =
-            level == ChangeLevel::StableInWriters && self.allows(Capability::StableByKeyspace);
+        let writers_only = level == ChangeLevel::StableInWriters;
         let mut settled = self.settled_everywhere();
         if writers_only {
             settled.extend(self.remembered_settled());

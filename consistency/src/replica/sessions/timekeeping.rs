@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::{Now, TimeStatus};
 use crate::codec::Encode;
 use crate::event::Event;
@@ -157,7 +156,7 @@ impl Replica {
             step.put(Family::Meta, layout::WALL_LEAD.into(), lead_ms.to_record());
         }
         let schedule_ms = self.time.schedule_ms();
-        if schedule_ms != self.stored_time.schedule_ms && self.allows(Capability::StoredClockJump) {
+        if schedule_ms != self.stored_time.schedule_ms {
             self.stored_time.schedule_ms = schedule_ms;
             step.store(Family::Meta, layout::JUMP.into(), &schedule_ms);
         }

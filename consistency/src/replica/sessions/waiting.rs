@@ -15,7 +15,6 @@
 
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::effect::Note;
 use crate::key::{NodeId, RegionId, ShardId};
@@ -56,9 +55,6 @@ const READ_ONLY: &str = "this region is read-only for the keyspace and cannot re
 
 const NOT_IN_REGION: &str = "level regional needs a replica of the key in this region, and this node cannot reach one; check that \
     the region holds the keyspace, or retry later";
-
-const NOT_UPGRADED: &str = "this node does not hold a replica of the key, and cannot forward a descending scan until \
-    every node reads stored format 3; try another node, or finish the upgrade";
 
 impl Replica {
     /// The time up to which a node's writes to a shard are applied here.
@@ -491,7 +487,7 @@ impl Replica {
         let target = newest.and_then(|(region, _)| self.nearest_in(now, *region, shard, full));
         let target = target.filter(|it| !job.cut_off_replicas.contains(it));
         // If there is no node to forward to, the request keeps waiting here until its deadline.
-        if let Some(target) = target.filter(|_| self.peers_understand(&job.request.command)) {
+        if let Some(target) = target {
             step.note(Note::SessionForwarded);
             self.forward(step, id, target);
         }
@@ -529,7 +525,6 @@ impl Replica {
             _ if !job.full_replicas.is_empty() => {
                 return self.forward_past_full_disk(step, id, holder_is_full());
             }
-            Some(_) if !self.peers_understand(&job.request.command) => NOT_UPGRADED,
             Some((_, _, node)) => return self.forward(step, id, node),
             None if !job.cut_off_replicas.is_empty() && is_weak_write(&job.request) => {
                 return self.wait_for_other_replica(step, id);
@@ -541,12 +536,6 @@ impl Replica {
             }
         };
         self.refuse(step, id, Reason::NotHere, why);
-    }
-
-    /// Whether every node can execute a command. Nodes that do not read format 3 have no descending scans.
-    pub(super) fn peers_understand(&self, command: &Command) -> bool {
-        let descends = matches!(command, Command::Scan(scan) if scan.order.is_descending());
-        !descends || self.allows(Capability::DescendingScans)
     }
 
     /// Forwards a retried write to the node that received its first attempt.

@@ -11,14 +11,15 @@
 //!
 //! The writer *marks* the last two kinds: every weak write to a `strong_only` keyspace, and every weak write that it logs before all peers
 //! have reported a version that may have changed a keyspace back. A context holds the time of its newest marked write, and the request
-//! waits only up to that time. The mark is dropped once all replicas have applied all writes up to it. Marks need stored format 5, so the
-//! replica also waits for a writer until it has the writes from before that writer's switch to this format.
+//! waits only up to that time. The mark is dropped once all replicas have applied all writes up to it.
+//!
+//! Writes from before stored format 5 have no marks. The replica therefore also waits for a writer until it has the writer's entries up to
+//! the first heartbeat that announces marks. After a migration, that is the writer's first heartbeat.
 //!
 //! A lost peer cannot report anything again, so the replica stores what its peers have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
@@ -131,9 +132,8 @@ impl Replica {
 
     /// Stores what the peers have reported, if that has changed.
     pub(super) fn store_mixing_progress(&mut self, step: &mut Step<'_>) {
-        let may_store = self.allows(Capability::SessionsInOutage);
         let weak = &mut self.sessions.weak;
-        if may_store && weak.stored != weak.mixing {
+        if weak.stored != weak.mixing {
             weak.stored.clone_from(&weak.mixing);
             step.store(Family::Meta, layout::MIXING.into(), &weak.stored);
         }
@@ -145,7 +145,7 @@ impl Replica {
             && !self.rules.broken(Mutant::RestoredRowUnmarked);
         let is_unknown = self.sessions.weak.mixing.relaxed > 0
             && !self.rules.broken(Mutant::EarlyWeakWriteUnmarked);
-        self.allows(Capability::WeakWriteMarks) && (is_restore || is_unknown)
+        is_restore || is_unknown
     }
 
     /// Records the configuration version in a peer's heartbeat, and whether the peer marks its writes.

@@ -9,7 +9,6 @@
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::configuration::Stage;
 use crate::key::{Row, ShardId};
@@ -87,13 +86,7 @@ impl Replica {
                 && *outcome == Outcome::Read
             {
                 true => Ok(Answer::Intent(IntentAnswer::Forgotten)),
-                false => answer(
-                    job,
-                    outcome,
-                    proposal,
-                    &context,
-                    self.allows(Capability::TransactionGroups),
-                ),
+                false => answer(job, outcome, proposal, &context),
             };
             let result = answer.map(|answer| Reply {
                 answer,
@@ -176,10 +169,7 @@ impl Replica {
         let (proposer, time) = value.last_write()?;
         // A node that restarts also logs its own values late.
         let is_own = proposer.node == self.me.node && logged.ms() < time.ms() + LOGGED_LATE_MS;
-        if is_own
-            || !self.allows(Capability::RecoveredWriteTimes)
-            || self.rules.broken(Mutant::RecoveredWriteDatedLater)
-        {
+        if is_own || self.rules.broken(Mutant::RecoveredWriteDatedLater) {
             return None;
         }
         // If the row already has the value, an earlier entry has dated it. A damaged row is reported when the entry is applied.
@@ -347,7 +337,6 @@ fn answer(
     outcome: &Outcome,
     proposal: &BatchProposal,
     context: &Context,
-    has_groups: bool,
 ) -> Result<Answer, Refusal> {
     let step = step_of(&job.request.command);
     match outcome {
@@ -357,7 +346,7 @@ fn answer(
             }
             Some(step) => Ok(step_answer(step, &proposal.value)),
         },
-        Outcome::Locked => Ok(Answer::Intent(proposal.value.locked(step, has_groups))),
+        Outcome::Locked => Ok(Answer::Intent(proposal.value.locked(step))),
         Outcome::Done { etag, .. } if step.is_some() => {
             Ok(Answer::Intent(IntentAnswer::Prepared(etag.clone())))
         }

@@ -5,7 +5,6 @@
 use std::slice::from_ref;
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::key::Row;
 use crate::limits::transactions::CLAIM_UNITS;
 use crate::register::intent::lock_backoff;
@@ -69,7 +68,7 @@ impl Replica {
         }
         let may_claim = job.priority.is_some()
             || step_of(&job.request.command).is_some_and(IntentStep::may_claim);
-        if !may_claim || !self.allows(Capability::TransactionGroups) {
+        if !may_claim {
             return;
         }
         let unit = self.time_unit(now, row.shard());

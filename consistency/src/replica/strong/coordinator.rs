@@ -21,7 +21,7 @@ use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{BACKOFF_MS_MAX, GROUP_OPERATIONS_MAX};
 use crate::message::{Message, Receiver, Vote};
-use crate::mutants::Mutant;
+use crate::mutants::{Mutant, Rules};
 use crate::port::Damaged;
 use crate::quorum::Tally;
 use crate::register::batches::recalls_any;
@@ -204,7 +204,7 @@ impl Replica {
 
     /// Removes cancelled and expired requests from a batch that has not been proposed yet.
     pub(crate) fn prune_batch(&mut self, row: &Row) {
-        let (jobs, topology, resets) = (&self.jobs, &self.topology, self.resets_counters());
+        let (jobs, topology, rules) = (&self.jobs, &self.topology, self.rules);
         let lifetime = |ttl| self.time.lifetime(ttl);
         if let Some(batch) = self.strong.open_batch_mut(row).filter(|g| !g.proposed) {
             batch.jobs.retain(|id| jobs.contains_key(id));
@@ -213,7 +213,7 @@ impl Replica {
                 Some(Operation {
                     priority: job.priority,
                     claim_extension_ms: job.claim_extension_ms,
-                    ..operation_of(topology, &job.request, resets, lifetime)?
+                    ..operation_of(topology, &job.request, rules, lifetime)?
                 })
             };
             batch.operations = batch.jobs.iter().filter_map(operation).collect();
@@ -781,7 +781,7 @@ fn payload(command: &Command) -> usize {
 pub(super) fn operation_of(
     topology: &Topology,
     request: &Request,
-    resets: bool,
+    rules: Rules,
     lifetime: impl Fn(Duration) -> Duration,
 ) -> Option<Operation> {
     let action = match &request.command {
@@ -795,7 +795,10 @@ pub(super) fn operation_of(
         }
         Command::Intent(_, step) => Action::Intent(step.clone()),
         Command::Put(_, value) => Action::Put(value.clone()),
-        Command::Delete(row) if resets && topology.holds(row) == Some(ValueType::Counter) => {
+        Command::Delete(row)
+            if topology.holds(row) == Some(ValueType::Counter)
+                && !rules.broken(Mutant::CounterDeleteSubtracts) =>
+        {
             Action::RemoveElement
         }
         Command::Delete(_) => Action::Delete,

@@ -14,14 +14,12 @@
 //! | `Accepted`, `Delegated` | Every write, including those of the same step |
 //!
 //! No message in the first four rows depends on the record of a promise. A node that restarts acts as if it had promised its stored clock
-//! bound for every row. This *restart promise* is higher than any promise that a crash can have lost. Versions before format 3 do not
-//! make that promise, so a promise waits for its own record until the store has format 3.
+//! bound for every row. This *restart promise* is higher than any promise that a crash can have lost.
 //!
 //! `docs/internals/decisions/0040-messages-leave-before-the-sync.md` has the safety argument.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::capability::Capability;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::effect::Effect;
@@ -178,12 +176,8 @@ impl Dependencies {
                 (*ballot, envelope.store_sequence.max(row.unwrap_or(0)))
             }
             Message::ReadAnswer { vote, .. } => (Ballot::ZERO, state_of(&vote.row)),
-            Message::Promised { vote, ballot, .. } if end.allows_early_promises => {
-                (*ballot, state_of(&vote.row))
-            }
-            Message::Delegate(delegation) if end.allows_early_promises => {
-                (delegation.ballot, state_of(&delegation.vote.row))
-            }
+            Message::Promised { vote, ballot, .. } => (*ballot, state_of(&vote.row)),
+            Message::Delegate(delegation) => (delegation.ballot, state_of(&delegation.vote.row)),
             Message::Accepted { ballot, .. } if rules.broken(Mutant::AcceptanceSentEarly) => {
                 (*ballot, 0)
             }
@@ -201,7 +195,6 @@ impl Dependencies {
 #[derive(Clone, Copy)]
 struct StepEnd {
     sequence: u64,
-    allows_early_promises: bool,
     rules: Rules,
 }
 
@@ -246,7 +239,6 @@ impl Replica {
     pub(crate) fn stamp_dependencies(&mut self, effects: &mut [Effect]) {
         let end = StepEnd {
             sequence: self.store_sequence,
-            allows_early_promises: self.allows(Capability::EarlyPromises),
             rules: self.rules,
         };
         self.strong.dependencies.stamp(effects, end);

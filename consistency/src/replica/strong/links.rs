@@ -40,9 +40,9 @@ impl Replica {
 }
 
 impl Call {
-    /// Adds the speed of the node's links to a described call. Before stored format 5, claims cannot last longer, so no link counts as slow.
+    /// Adds the speed of the node's links to a described call.
     pub fn measure_link(&mut self, status: &Status) {
-        if self.allows_groups && self.region.is_none() {
+        if self.region.is_none() {
             let units = self.quorums.iter().map(|it| unit_of_majority(it, status));
             self.unit = units.max().unwrap_or(TimeUnit::MIN);
         }

@@ -85,7 +85,7 @@ impl Replica {
         let id = self.strong.coordinators.get_mut(row)?.queue.pop_front()?;
         let request = &self.jobs.get(&id)?.request;
         let lifetime = |ttl| self.time.lifetime(ttl);
-        let operation = operation_of(&self.topology, request, self.resets_counters(), lifetime)?;
+        let operation = operation_of(&self.topology, request, self.rules, lifetime)?;
         let batch = Batch {
             proposer: place.ballot.origin,
             group: place.ballot.n,

@@ -140,7 +140,7 @@ impl Replica {
             return self.finish(step, id, Err(refusal));
         }
         let moment = self.clock.read(step.now);
-        let omits = self.omits_dead_rows();
+        let omits = true;
         let (own, runs) =
             match self.list_strong(step, &query, self.batches.listed_bytes, moment, omits) {
                 Ok(listed) => listed,

@@ -318,7 +318,7 @@ impl Replica {
         }
         self.add_expiry_to_token(&mut context, value.state.as_ref(), read.moment);
         let answer = match read_answer(job, value.state.as_ref(), read.moment) {
-            _ if is_locked => Answer::Intent(value.locked(None, false)),
+            _ if is_locked => Answer::Intent(value.locked(None)),
             Ok(answer) => answer,
             Err(refusal) => {
                 self.finish(step, read.job, Err(refusal));

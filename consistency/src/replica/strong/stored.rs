@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::codec::DecodeError;
 use crate::key::Row;
 use crate::layout;
@@ -119,9 +118,7 @@ impl Replica {
         let (key, table) = (layout::slot(row, layout::ACCEPTED), value.request_ids());
         step.keep_replaced_vote(&key);
         let before = stored_paging(step, &key);
-        let may_page = self.allows(Capability::PagedRequestIds);
-        let paging = Paging::of_table(table, self.batches.request_ids_per_page);
-        let Some(paging) = paging.filter(|_| may_page) else {
+        let Some(paging) = Paging::of_table(table, self.batches.request_ids_per_page) else {
             delete_pages(step, row, before, 0);
             let value = value.clone();
             step.store(Family::Slot, key, &Accepted { ballot, value });

@@ -181,7 +181,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
     /// The voting regions of the members' keyspaces. It is empty if all rows must be prepared at once.
     fn voters(&self) -> BTreeMap<KeyspaceId, BTreeSet<RegionId>> {
         let calls = self.members.iter().map(|it| &it.call);
-        let calls = calls.filter(|it| it.allows_groups && it.region.is_none());
+        let calls = calls.filter(|it| it.region.is_none());
         let keyspaces = calls.flat_map(|it| &it.keyspaces);
         keyspaces.map(|(id, it)| (*id, it.voters.clone())).collect()
     }

@@ -138,8 +138,7 @@ impl Cluster {
         let (id, evaluated) = (self.fresh_op(), items.clone());
         let replica = self.machines[&node].replica.as_ref();
         let topology = replica.map_or(&self.topology, inspection::topology);
-        call.describe(topology, true);
-        call.allows_session_reads = true;
+        call.describe(topology);
         if let Some(replica) = replica {
             call.measure_link(&replica.status(self.now_at(node)));
         }

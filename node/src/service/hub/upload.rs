@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
 use hansa_consistency::register::Expect;
@@ -199,9 +198,5 @@ impl HubHost for Upload {
 
     fn wall_ms(&self) -> u64 {
         self.service.driver.now().wall_ms
-    }
-
-    fn allows(&self, capability: Capability) -> bool {
-        self.service.allows(capability)
     }
 }

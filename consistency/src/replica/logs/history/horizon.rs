@@ -13,7 +13,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, ShardId};
@@ -117,7 +116,7 @@ impl Replica {
     /// Updates the horizons with what this node has learned, and stores them if they have changed.
     pub(super) fn update_horizons(&mut self, step: &mut Step<'_>) {
         let (cluster, is_lost) = (self.cluster_horizon(), self.is_lost());
-        let (me, may_store) = (self.me.node, self.allows(Capability::HistoryTransfer));
+        let me = self.me.node;
         let horizons = &mut self.logs.history.horizons;
         horizons.current.cluster = cluster;
         if is_lost && !self.time.is_guess() && std::mem::take(&mut horizons.began_empty) {
@@ -133,7 +132,7 @@ impl Replica {
                 }
             }
         }
-        if may_store && horizons.current != horizons.stored {
+        if horizons.current != horizons.stored {
             step.store(Family::Meta, layout::HORIZON.into(), &horizons.current);
             horizons.stored.clone_from(&horizons.current);
         }

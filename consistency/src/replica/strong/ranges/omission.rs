@@ -3,7 +3,6 @@
 //! The protocol treats such a row like a row that the replica does not have. Any other tombstone is listed and compared, because it may be
 //! an eventual write that the scan has to absorb.
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::index::IndexQuery;
 use crate::key::Row;
@@ -20,11 +19,6 @@ use super::Round;
 use super::report::digest_of;
 
 impl Replica {
-    /// Whether the replicas omit dead rows from the queries that this node serves.
-    pub(crate) fn omits_dead_rows(&self) -> bool {
-        self.allows(Capability::OmittedDeadRows)
-    }
-
     /// Lists a page of a strong query. If `omits` is set, also returns the runs of the rows that it has omitted.
     pub(crate) fn list_strong(
         &self,

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, NodeId, Row};
 use hansa_consistency::mutants::Rules;
@@ -541,9 +540,5 @@ impl HubHost for Handler {
 
     fn wall_ms(&self) -> u64 {
         self.world.with(|it| it.now)
-    }
-
-    fn allows(&self, _: Capability) -> bool {
-        true
     }
 }

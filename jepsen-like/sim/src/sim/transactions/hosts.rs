@@ -135,8 +135,7 @@ impl Transactions {
         let node = &world.nodes[&host.node];
         let Some(replica) = &node.replica else { return };
         call.deadline += node.now(world.now_us).monotonic;
-        call.describe(inspection::topology(replica), true);
-        call.allows_session_reads = true;
+        call.describe(inspection::topology(replica));
         call.measure_link(&replica.status(node.now(world.now_us)));
         if id.request.is_multiple_of(3) || call.function.is_some() {
             call.kept_claims = Some(self.hosts.kept_claims.entry(host).or_default().clone());
