@@ -36,11 +36,7 @@ pub fn newest() -> u8 {
 
 /// The error message for a request that needs a capability which the cluster does not allow yet.
 pub(crate) fn upgrade_needed(capability: Capability) -> String {
-    upgrade_needed_for(capability.description(), capability)
-}
-
-/// Like [`upgrade_needed`], but names the feature more precisely than the capability's description.
-pub(crate) fn upgrade_needed_for(feature: &str, capability: Capability) -> String {
+    let feature = capability.description();
     format!(
         "support for {feature} requires stored format {}, which the cluster does not write yet; nothing was changed. Upgrade and start \
          all nodes, remove any `format_max` setting, and try again",

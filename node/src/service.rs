@@ -50,11 +50,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::Either;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::replica::Opened;
-use hansa_consistency::request::{Applied, Command, Level, Reason, Reply, Request};
+use hansa_consistency::request::{Applied, Reason, Reply, Request};
 use hansa_proto::v1;
 use tonic::Status;
 
@@ -259,19 +258,6 @@ impl Service {
     /// Submits a request to the driver. Fails shortly after the request's deadline even if the driver does not reply.
     async fn submit(&self, request: Request) -> Result<Reply, Failure> {
         self.check_joined()?;
-        if request.level == Level::Strong && matches!(request.command, Command::Scan(_)) {
-            // If the format is known to be older, the core rejects the scan.
-            self.await_allows(Capability::StrongScans, request.deadline)
-                .await?;
-        }
-        if request.keeps_ttl {
-            self.require_capability(Capability::KeepTtl, request.deadline)
-                .await?;
-        }
-        if matches!(request.command, Command::Touch(_)) {
-            self.require_capability(Capability::Touch, request.deadline)
-                .await?;
-        }
         let late = match request.command.is_read() {
             true => Applied::No,
             false => Applied::Maybe,

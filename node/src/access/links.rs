@@ -12,7 +12,6 @@ mod validation;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::RegionId;
 use hansa_proto::v1;
 
@@ -21,7 +20,6 @@ pub(super) use self::validation::problems;
 use super::grant::{Grant, USER_PLACEHOLDER, Verb};
 use super::rules::{Rules, User};
 use super::{Access, Principal};
-use crate::format::upgrade_needed_for;
 use crate::settings::Names;
 
 /// The expanded prefixes of one user in one keyspace.
@@ -127,39 +125,6 @@ impl Rules {
             }
         }
         warnings
-    }
-
-    /// The reason why these rules cannot replace the `current` rules in the cluster's stored format.
-    ///
-    /// A node that predates format 4 cannot parse `download`, `upload`, `fields` and `purpose`. It would keep its old rules, and miss later
-    /// revocations. If the current rules use one of them, the cluster already writes format 4, even if this node has not learned that yet.
-    pub(crate) fn format_problem(&self, current: &Rules, is_allowed: bool) -> Option<String> {
-        let has_links = |rules: &Rules| rules.roles.values().flatten().any(Grant::is_link);
-        let minimizes = |rules: &Rules| {
-            rules.roles.values().flatten().any(|it| it.fields.is_some())
-                || rules.users.values().any(|it| it.purpose.is_some())
-        };
-        let uses_tables = |rules: &Rules| {
-            rules
-                .roles
-                .values()
-                .flatten()
-                .any(|it| it.may.contains(&Verb::Tables))
-                || rules.users.values().any(|it| !it.keys.is_empty())
-        };
-        if is_allowed || has_links(current) || minimizes(current) || uses_tables(current) {
-            return None;
-        }
-        let feature = if uses_tables(self) {
-            "access keys and the permission `tables`"
-        } else if has_links(self) {
-            "the permissions `download` and `upload`"
-        } else if minimizes(self) {
-            "`fields` and `purpose`"
-        } else {
-            return None;
-        };
-        Some(upgrade_needed_for(feature, Capability::ExtendedAccessRules))
     }
 
     /// The names of the users with a `download` or `upload` grant, in order.

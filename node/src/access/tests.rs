@@ -465,17 +465,6 @@ fn invalid_fields_and_purposes_are_reported() {
 }
 
 #[test]
-fn first_fields_or_purpose_require_stored_format_4() {
-    let plain = rules(GET, "");
-    let limited = rules(r#"may = ["get"], keyspace = "all", fields = ["a"]"#, "");
-    for newer in [limited, rules(GET, r#"purpose = "billing""#)] {
-        assert!(newer.format_problem(&plain, false).is_some());
-        assert_eq!(newer.format_problem(&plain, true), None);
-        assert_eq!(newer.format_problem(&newer, false), None);
-    }
-}
-
-#[test]
 fn user_who_can_put_a_partly_hidden_register_gets_a_warning() {
     for (other, count) in [
         (r#"may = ["status"]"#, 0),

@@ -115,7 +115,7 @@ impl Service {
             region: names.region_name(status.region).to_owned(),
             epoch: names.epoch(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            stored_format: self.greeting().map_or(0, |it| it.written_format().into()),
+            stored_format: self.stored_format().into(),
             uptime_ms: self.started.elapsed().as_millis() as u64,
             standing: standing(&status.standing).into(),
             levels: self
@@ -353,7 +353,7 @@ impl Service {
             history: String::new(),
             absent: super::topology::absent(names),
             dropped: names.dropped().map(dropped).collect(),
-            may_apply: self.driver.status().may_configure,
+            may_apply: true,
             regions: described.topology.regions.iter().map(region_info).collect(),
             joining: joining.iter().map(region_info).collect(),
             keyspaces: self.keyspace_infos(names),

@@ -3,7 +3,6 @@
 //! This file has the keyspaces' default levels, and reports whether this node accepts clients, holds a shard and has a working disk.
 //! The other files are independent of each other, except that the reports use the connections:
 //!
-//! - `base/stored_format.rs`: whether this node knows the cluster's stored format.
 //! - `base/join_wait.rs`: the wait of an empty node until it has joined a cluster.
 //! - `base/memory.rs`: the memory budget.
 //! - `base/neighbours.rs`: the connections to peers.
@@ -19,7 +18,6 @@ mod memory;
 pub(super) mod merge;
 mod neighbours;
 pub(crate) mod reports;
-mod stored_format;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -76,6 +74,22 @@ impl BaseState {
 }
 
 impl Service {
+    /// Sets the node's handshake state. Only the first call has an effect.
+    pub(crate) fn set_greeting(&self, greeting: &Arc<Greeting>) {
+        self.base.greeting.get_or_init(|| Arc::downgrade(greeting));
+    }
+
+    /// Returns the node's handshake state, or `None` if the peer port is not being served.
+    pub(crate) fn greeting(&self) -> Option<Arc<Greeting>> {
+        self.base.greeting.get().and_then(Weak::upgrade)
+    }
+
+    /// The stored format that this node writes, or 0 if the peer port is not being served. A request that needs a capability fails
+    /// unless that capability is in this format.
+    pub(super) fn stored_format(&self) -> u8 {
+        self.greeting().map_or(0, |it| it.written_format())
+    }
+
     pub(crate) fn default_levels(&self) -> &DefaultLevels {
         &self.base.defaults
     }

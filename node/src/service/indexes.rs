@@ -215,7 +215,6 @@ impl Service {
         let id = self.parent_keyspace(&request.keyspace)?;
         let definition = Definition::new(&self.names(), id, &request.name, spec)?;
         self.check_store_suits(&definition)?;
-        self.check_nodes_enforce_requirements(&definition)?;
         if spec.unique {
             // A keyspace that is linked to a hub also gets rows from there.
             let left = deadline.saturating_duration_since(Instant::now());

@@ -15,7 +15,6 @@ mod migration;
 use std::sync::Arc;
 
 use hansa_backup::predecessor::FIRST_CONFIGURATION;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::{Change, Configuration, Proposal};
 use hansa_consistency::request::{Applied, Reason};
 use tokio::sync::{Mutex, MutexGuard, watch};
@@ -24,7 +23,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::failure::Failure;
 use crate::limits::APPLY_WITHIN;
 use crate::service::Service;
-use crate::settings::Names;
 
 /// The part of a [`Service`] that tracks the configuration and orders its changes.
 #[derive(Default)]
@@ -134,36 +132,7 @@ impl Service {
                 Some(_) => failure,
             });
         }
-        // The status lags behind the core. A proposal would reach the core after the announcement, so the core would accept it.
-        match status.may_configure
-            || self
-                .greeting()
-                .is_some_and(|it| it.has_announced(Capability::Configurations))
-        {
-            true => Ok(()),
-            false => Err(Failure::change_refused(self.not_upgraded(&names))),
-        }
-    }
-
-    /// Returns the error message for a cluster whose stored format (the version of its on-disk layout) is too old for configuration
-    /// changes. The message names the nodes that have not reported support for the required format.
-    fn not_upgraded(&self, names: &Names) -> String {
-        let greeting = self.greeting();
-        let format = Capability::Configurations.first_format();
-        let reads = |node| greeting.iter().any(|it| it.reads(node, format));
-        let behind = names.members().filter(|(node, _)| !reads(*node));
-        let behind: Vec<&str> = behind.map(|(node, _)| names.node_name(node)).collect();
-        if behind.is_empty() {
-            return "the last node has only just been upgraded, and the cluster does not accept \
-                 configuration changes yet; try again"
-                .to_owned();
-        }
-        format!(
-            "configuration changes require stored format {format}, but these nodes \
-             have not reported that they support it: {}; upgrade and start them, and do not set \
-             `format_max` to a lower format",
-            behind.join(", ")
-        )
+        Ok(())
     }
 }
 

@@ -22,7 +22,6 @@ mod sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::KeyspaceId;
 use hansa_proto::v1;
 
@@ -32,7 +31,6 @@ use super::indexes::catalog::restores::{RESUMED, RestoreRecord};
 use crate::access::Principal;
 use crate::audit::timestamp;
 use crate::failure::Failure;
-use crate::format::upgrade_needed;
 
 /// The longest name of a predecessor's cluster or keyspace, in bytes. It bounds the size of the configuration.
 const PREDECESSOR_NAME_BYTES_MAX: usize = 255;
@@ -85,8 +83,7 @@ impl Service {
             .filter(|it| *it != KeyspaceId::SYSTEM)
             .collect();
         let is_change = self.with_restores(|it| it.clone().record_losses(&reported, &checked));
-        // A node without a quorum of all of its shards cannot confirm an older format, but must still be able to change the topology.
-        if !is_change || !self.allows(Capability::RestoreRecords) {
+        if !is_change {
             return Ok(());
         }
         let edit = |catalog: &mut Catalog| {
@@ -130,10 +127,6 @@ impl Service {
         record: &RestoreRecord,
         abandons: bool,
     ) -> Result<v1::RecordRestoreReply, Failure> {
-        if !self.try_allows(Capability::RestoreRecords)? {
-            let message = upgrade_needed(Capability::RestoreRecords);
-            return Err(Failure::not_served(message));
-        }
         let edit = |catalog: &mut Catalog| {
             // A purged keyspace keeps its record as long as its name, because an offline site knows the keyspace by the record's ID.
             let names = self.names();

@@ -34,7 +34,6 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::{Change, Configuration, MoveRefused};
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::{self, PeerStatus, Standing};
@@ -50,7 +49,6 @@ use super::proposals::{ChangeTurn, undecided};
 use crate::access::Principal;
 use crate::cipher::sha256;
 use crate::failure::Failure;
-use crate::format::CURRENT;
 use crate::limits::{
     DROPPED_LOOK_EVERY, FILE_NAME_BYTES_MAX, TOPOLOGY_BYTES_MAX, TOPOLOGY_PROBLEMS_MAX,
     TOPOLOGY_VALUES_MAX,
@@ -378,7 +376,6 @@ impl Service {
         let (fleet, now_ms) = (self.fleet(names, &request.leave), self.driver.now().wall_ms);
         let unable = UnavailableVoters::of(&self.driver.status());
         let reuse = self.reuse(names);
-        let format = self.try_allows(Capability::ManyKeyspaces);
         let (names, request) = (Arc::clone(names), request.clone());
         let planned = spawn_blocking(move || {
             // The work continues if its request is cancelled, so it holds the turn.
@@ -390,16 +387,7 @@ impl Service {
             let undrop = request.set.iter().filter_map(|it| it.strip_prefix(UNDROP));
             let undropped = names.undropping(&mut wanted.spec, &Vec::from_iter(undrop));
             undropped.map_err(|it| Failure::change_refused(it.to_string()))?;
-            let plan = |reuse| plan_topology(&names, &wanted, &request, &unable, now_ms, reuse);
-            let upgraded = Reuse {
-                format: CURRENT,
-                ..reuse.clone()
-            };
-            plan(reuse).map_err(|refused| match format {
-                // Only the stored format prevents the change, and this node does not know the format.
-                Err(unknown) if plan(upgraded).is_ok() => unknown,
-                _ => refused,
-            })
+            plan_topology(&names, &wanted, &request, &unable, now_ms, reuse)
         });
         planned.await.map_err(|error| {
             Failure::internal(format!(
@@ -443,7 +431,7 @@ impl Service {
     /// Returns a warning if few *numbers* are left for new nodes or new keyspaces. Stored data identifies each of them by such a number.
     pub(super) fn number_shortage(&self) -> Option<String> {
         let names = self.names();
-        let of_nodes = names.number_shortage(self.allows(Capability::NodeNumberReuse));
+        let of_nodes = names.number_shortage();
         let warnings = of_nodes.into_iter().chain(names.keyspace_number_shortage());
         warnings.reduce(|first, second| format!("{first}; {second}"))
     }
@@ -463,7 +451,7 @@ impl Service {
         let members = names.members().map(|(node, _)| node);
         let others = members.filter(|node| *node != self.node);
         Reuse {
-            format: self.greeting().map_or(0, |it| it.written_format()),
+            format: self.stored_format(),
             known_to_all: others.map(known_to).fold(names.version(), u64::min),
             given_up: BTreeSet::new(),
         }

@@ -32,7 +32,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::request::{Command, Reason};
 use hansa_consistency::transaction::{
@@ -201,9 +200,6 @@ impl Service {
             ));
         }
         self.check_transaction_at_site(&keyspaces, call.deadline)
-            .await?;
-        // If the format is known to be older, the core rejects the first step.
-        self.await_allows(Capability::Transactions, call.deadline)
             .await?;
         call.describe(names.topology());
         call.measure_link(&self.driver.status());

@@ -350,12 +350,3 @@ fn site_names_lists_only_users_with_link_grants() {
     assert_eq!(sites, ["shop-1", "shop-2"]);
     assert!(applying(&rules("", more)).site_names().is_empty());
 }
-
-#[test]
-fn first_link_grant_requires_stored_format_4() {
-    let (plain, linked) = (rules("", ""), rules(SHOP, ""));
-    assert!(linked.format_problem(&plain, false).is_some());
-    assert_eq!(linked.format_problem(&plain, true), None);
-    assert_eq!(linked.format_problem(&linked, false), None);
-    assert_eq!(plain.format_problem(&plain, false), None);
-}

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::quorum::majority;
 use hansa_consistency::request::{Applied, Command, Level, Reason};
@@ -35,14 +34,8 @@ impl Service {
             .count()
             .max(1);
         let further = (regions - majority(regions)) as u8;
-        let merged = self.execute(plain(merge, Level::Eventual, further, deadline));
-        if let Err(failure) = merged.await {
-            if failure.has_reason(Reason::Invalid) {
-                // The core rejects some rows before format 3.
-                self.try_allows(Capability::CounterResets)?;
-            }
-            return Err(failure);
-        }
+        self.execute(plain(merge, Level::Eventual, further, deadline))
+            .await?;
         // If the keyspace accepts eventual writes and has one replica per region, the strong read below is not needed. With several
         // replicas, the merge may be acknowledged before every replica in a quorum has applied it.
         if policy.mixing == Mixing::StrongWins && policy.replicas == 1 {

@@ -1,6 +1,5 @@
 //! Describes a linked keyspace from the topology and the restore records.
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::KeyspaceId;
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::sites::{
@@ -17,21 +16,16 @@ pub(super) fn hub_keyspace_id(cluster: &str, id: KeyspaceId) -> u64 {
 }
 
 impl Service {
-    /// Whether restores can be recorded. A node that does not know assumes so, which at worst makes a site wait.
-    fn records_restores(&self) -> bool {
-        self.try_allows(Capability::RestoreRecords).unwrap_or(true)
-    }
-
     /// The value of `HubKeyspace.id` after the keyspace's restore, if it has one.
     fn id_for_sites(&self, cluster: &str, id: KeyspaceId) -> u64 {
         let restore = self.restore_of(id).map_or(0, |it| it.id);
         id_after_restore(hub_keyspace_id(cluster, id), restore)
     }
 
-    /// Describes a keyspace, unless it does not exist or restores cannot be recorded. Fails with the link's problem during a restore.
+    /// Describes a keyspace, unless it does not exist. Fails with the link's problem during a restore.
     pub(super) fn hub_keyspace(&self, name: &str) -> Result<Option<HubKeyspace>, String> {
         let names = self.names();
-        let Some((id, ..)) = names.keyspace(name).filter(|_| self.records_restores()) else {
+        let Some((id, ..)) = names.keyspace(name) else {
             return Ok(None);
         };
         let all = [id].into_iter().chain(names.parts(id).map(|it| it.0));

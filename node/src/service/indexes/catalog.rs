@@ -1,8 +1,7 @@
 //! The definitions of the cluster's indexes, their limits and their encoding.
 //!
 //! The configuration has no field for them, so they share the JSON object of the default levels, under the key `indexes`. That key is
-//! absent until the first index is created, which requires stored format 4. It also holds the records of restores, which change in the
-//! same way.
+//! absent until the first index is created. It also holds the records of restores, which change in the same way.
 
 mod consent;
 mod requirements;
@@ -58,7 +57,6 @@ pub(super) struct Definition {
     pub(super) unique: Option<Uniqueness>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     require_json: bool,
-    /// Set only from stored format 6 on, because earlier versions ignore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     require_types: bool,
 }

@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Change;
 
 use super::Catalog;
 use crate::failure::Failure;
-use crate::format::upgrade_needed;
 use crate::service::Service;
 
 impl Service {
@@ -36,10 +34,6 @@ impl Service {
                 return Ok(has_changed);
             }
             self.check_can_configure()?;
-            if is_change && !self.try_allows(Capability::Indexes)? {
-                let message = upgrade_needed(Capability::Indexes);
-                return Err(Failure::change_refused(message));
-            }
             let levels = self.newest_levels(known.as_deref()).await?;
             let change = Change::DefaultLevels(catalog.encode_with(&levels));
             turn.propose(known.map_or(0, |it| it.version), change)

@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{Row, sort_prefix};
 use hansa_consistency::request::clear::Clear;
-use hansa_consistency::request::{Applied, Command, Level};
+use hansa_consistency::request::{Applied, Command};
 use hansa_consistency::session::SessionToken;
 use hansa_consistency::topology::ValueType;
 use hansa_proto::v1;
@@ -35,12 +34,7 @@ impl Service {
         let template = options.request(Command::Delete(key.clone()));
         let mut clear = Clear::new(target.policy.value_type, key, prefix.clone(), template)
             .map_err(|refusal| Failure::from_refusal(self.names().cluster(), refusal))?;
-        let scans_strongly =
-            options.level == Level::Strong && target.policy.value_type != ValueType::Bundle;
         let deadline = options.deadline;
-        if scans_strongly && !self.await_allows(Capability::StrongScans, deadline).await? {
-            clear = clear.without_strong_scans();
-        }
         let token = &request.page_token;
         if !token.is_empty() && !position_of(token, &prefix).is_some_and(|it| clear.resume_at(it)) {
             return Err(Failure::page_token());

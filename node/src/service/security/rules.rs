@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::request::{Level, Reason};
 use hansa_proto::v1;
@@ -171,11 +170,6 @@ impl Service {
         let names = self.names();
         if let Some(problem) = next.problems_added_to(current, &names).first() {
             return Err(Failure::invalid("rules", problem.to_string()));
-        }
-        let is_allowed = self.try_allows(Capability::ExtendedAccessRules);
-        if let Some(why) = next.format_problem(current, matches!(is_allowed, Ok(true))) {
-            is_allowed?;
-            return Err(Failure::invalid("rules", why));
         }
         let now = Dates::of(&self.driver).earlier_ms() / 1000;
         let locks_out = self.security.safeguards.certs.is_none()

@@ -28,7 +28,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{KeyspaceId, Row, prefix_end, sort_prefix};
 use hansa_consistency::limits::SCAN_ROWS_MAX;
 use hansa_consistency::register::Expect;
@@ -45,7 +44,6 @@ use crate::access::grant::{Need, Verb};
 use crate::dates::Dates;
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::format::upgrade_needed_for;
 use crate::limits::{
     CONSUMER_NAME_BYTES_MAX, CONSUMER_SLICES, CONSUMER_SLICES_MAX, CONSUMER_TRIES, CONSUMERS_MAX,
     CONSUMERS_WATCHED_EVERY,
@@ -189,12 +187,6 @@ impl Service {
                 spec.slices
             );
             return Err(Failure::invalid("create.slices", message));
-        }
-        // A node of an earlier version would drop the option when it saves the consumer's position.
-        if spec.writers_only && !self.allows(Capability::WritersOnlyConsumers) {
-            let message = upgrade_needed_for("`writers_only`", Capability::WritersOnlyConsumers);
-            let message = format!("{message}, or omit the option");
-            return Err(Failure::invalid("create.writers_only", message));
         }
         let or = |given: u32, default: u32| if given == 0 { default } else { given };
         let checked = Spec {

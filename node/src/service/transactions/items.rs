@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
 use hansa_consistency::request::Level;
@@ -50,10 +49,6 @@ impl Service {
             Level::Strong,
             within,
         )?;
-        if items.iter().any(|it| it.keeps_ttl) {
-            self.require_capability(Capability::KeepTtl, options.deadline)
-                .await?;
-        }
         let function = request.function.map(|it| FunctionRun {
             id: it.id,
             earlier_runs: it.earlier_runs,

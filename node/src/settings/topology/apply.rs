@@ -18,7 +18,7 @@ use super::dropped::Dropped;
 use super::keyspace_limits;
 use super::names::layout;
 use super::numbers::Reuse;
-use crate::format::{upgrade_needed, upgrade_needed_for};
+use crate::format::upgrade_needed;
 use crate::limits::{NODES_MAX, SHARDS_ADDED_MAX, TOPOLOGY_BYTES_MAX};
 use crate::settings::{Change, KEYS_TYPE, Names, SettingsError, TopologySpec};
 
@@ -152,21 +152,15 @@ impl Names {
         reuse: &Reuse,
     ) -> Result<(Names, Vec<Change>), ChangeRefused> {
         let (mut next, changes) = self.decided().followed_by(wanted)?;
-        let adds_zones = self.decided().zones.is_empty() && !next.zones.is_empty();
-        let adds_regional = !next.regional.is_subset(&self.decided().regional);
         let has_regional_default = |spec: &TopologySpec| {
             (spec.topology.keyspaces.iter()).any(|it| it.default_level == REGIONAL)
         };
-        let adds_regional_default =
-            has_regional_default(&next) && !has_regional_default(self.decided());
-        for (is_needed, capability) in [
-            (adds_zones, Capability::Zones),
-            (adds_regional, Capability::RegionalKeyspaces),
-            (adds_regional_default, Capability::RegionalDefault),
-        ] {
-            if is_needed && !capability.is_in(reuse.format) {
-                return Err(ChangeRefused(upgrade_needed(capability)));
-            }
+        let capability = Capability::RegionalDefault;
+        if has_regional_default(&next)
+            && !has_regional_default(self.decided())
+            && !capability.is_in(reuse.format)
+        {
+            return Err(ChangeRefused(upgrade_needed(capability)));
         }
         let dropped = self.numbers().dropped;
         let dropped = dropped.followed_by(self.decided(), &mut next, purge, now_ms)?;
@@ -176,8 +170,8 @@ impl Names {
         // `TopologySpec::followed_by` has made this check without the dropped keyspaces. Repeat it, so that it also covers keyspaces that
         // are dropped or restored.
         check_restricted_regions(self, &next)?;
-        check_ttls(self, &next, reuse.format)?;
-        keyspace_limits::check(self, &next, reuse.format)?;
+        check_ttls(self, &next)?;
+        keyspace_limits::check(self, &next)?;
         if next.regions().len() > REGIONS_MAX {
             return Err(ChangeRefused(format!(
                 "a cluster can have at most {REGIONS_MAX} region names over its lifetime, including removed regions; reuse \
@@ -185,18 +179,10 @@ impl Names {
             )));
         }
         if next.nodes().len() > NODES_MAX {
-            let remedy = match Capability::NodeNumberReuse.is_in(reuse.format) {
-                true => {
-                    "a removed node's number is reused in the same region once all nodes know of the removal, unless the \
-                         node was force-removed, so start any stopped nodes and try again"
-                }
-                false => {
-                    "upgrade all nodes to stored format 3, which reuses the numbers of removed nodes"
-                }
-            };
             return Err(ChangeRefused(format!(
-                "the change needs more than the {NODES_MAX} node numbers that a cluster has; {remedy}. To replace a node without \
-                 a new number, start it under the same name with an empty data directory"
+                "the change needs more than the {NODES_MAX} node numbers that a cluster has; a removed node's number is reused in the \
+                 same region once all nodes know of the removal, unless the node was force-removed, so start any stopped nodes and try \
+                 again. To replace a node without a new number, start it under the same name with an empty data directory"
             )));
         }
         Ok((next, changes))
@@ -269,20 +255,14 @@ fn check_restricted_regions(old: &Names, new: &Names) -> Result<(), ChangeRefuse
 /// The time to live cannot be removed. In a counter, for example, an increment without a time to live has no timestamp, so replicas cannot
 /// determine which earlier increments had expired when it was written. The total would then include expired increments that the writer of
 /// the new increment had not seen.
-fn check_ttls(old: &Names, new: &Names, format: u8) -> Result<(), ChangeRefused> {
+fn check_ttls(old: &Names, new: &Names) -> Result<(), ChangeRefused> {
     for (id, it) in new.named_keyspaces() {
-        let [before, after] = [old, new].map(|names| names.is_expiring(id));
-        if before && !after {
+        if old.is_expiring(id) && !new.is_expiring(id) {
             return Err(ChangeRefused(format!(
                 "cannot remove the `ttl` of keyspace `{}`, because it is not of type register; set a long `ttl` instead, such \
                  as 3650d",
                 it.name
             )));
-        }
-        let capability = Capability::ExpiringCollections;
-        if after && !before && !capability.is_in(format) {
-            let feature = format!("the `ttl` of keyspace `{}`", it.name);
-            return Err(ChangeRefused(upgrade_needed_for(&feature, capability)));
         }
     }
     Ok(())
@@ -506,28 +486,22 @@ mod tests {
     }
 
     #[test]
-    fn ttl_of_a_set_requires_format_3_and_cannot_be_removed() {
-        let apply = |from: &Names, value: &str, format: u8| {
+    fn ttl_of_a_set_cannot_be_removed() {
+        let apply = |from: &Names, value: &str| {
             let wanted = from.decided().with_values(&[value.to_owned()]).unwrap();
-            let reuse = Reuse {
-                format,
-                ..Reuse::default()
-            };
-            let next = from.applying(&wanted, &[], 0, &reuse);
+            let next = from.applying(&wanted, &[], 0, &Reuse::default());
             next.map(|it| it.0).map_err(|it| it.to_string())
         };
         let first = read(FILE).names().unwrap();
-        let early = apply(&first, "keyspaces.people.ttl=1h", 2).err();
-        assert!(early.is_some_and(|it| it.contains("format 3")));
-        let expiring = apply(&first, "keyspaces.people.ttl=1h", 3).unwrap();
-        let removed = apply(&expiring, "keyspaces.people.ttl=none", 3).err();
+        let expiring = apply(&first, "keyspaces.people.ttl=1h").unwrap();
+        let removed = apply(&expiring, "keyspaces.people.ttl=none").err();
         assert!(removed.is_some_and(|it| it.contains("cannot remove")));
         for allowed in [
             "keyspaces.people.ttl=2h",
             "keyspaces.people=none",
             "keyspaces.carts.v2.ttl=none",
         ] {
-            assert_eq!(apply(&expiring, allowed, 3).err(), None, "{allowed}");
+            assert_eq!(apply(&expiring, allowed).err(), None, "{allowed}");
         }
     }
 

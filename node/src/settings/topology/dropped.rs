@@ -19,8 +19,7 @@ use super::mixing_name;
 use crate::limits::{DROPPED_KEPT_FOR, KEYSPACES_MAX, NAME_BYTES_MAX};
 use crate::settings::{ChangeRefused, KEYS_TYPE, KeyspaceSettings, Protection, TopologySpec};
 
-/// How many purged keyspaces keep their names and settings. Nodes before stored format 4 cannot read placeholders. With this value, the
-/// first placeholder appears only after the cluster has used more than [`KEYSPACES_MAX`] numbers, which requires that format.
+/// How many purged keyspaces keep their names and settings.
 const PURGED_NAMES_KEPT: usize = KEYSPACES_MAX;
 
 /// A dropped keyspace, with the settings that it had.

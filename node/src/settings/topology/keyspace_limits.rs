@@ -3,20 +3,14 @@
 //! [`KEYSPACES_MAX`] limits the keyspaces that have data. [`KEYSPACE_NUMBERS_MAX`] limits the keyspaces that a cluster creates over its
 //! lifetime, because a purged keyspace keeps its number (`dropped.rs`).
 
-use hansa_consistency::capability::Capability;
-
-use crate::format::upgrade_needed_for;
 use crate::limits::{KEYSPACE_NUMBERS_MAX, KEYSPACES_MAX};
 use crate::settings::{ChangeRefused, Names};
-
-/// The most keyspace numbers that nodes before stored format 4 support.
-const NUMBERS_BEFORE_FORMAT_4: usize = 256;
 
 /// The node's status shows a warning when fewer numbers than this are left. With one new keyspace a day, more than a year remains.
 const WARN_BELOW: usize = 512;
 
 /// Rejects a change from `running` to `next` that adds keyspaces beyond a limit.
-pub(super) fn check(running: &Names, next: &Names, format: u8) -> Result<(), ChangeRefused> {
+pub(super) fn check(running: &Names, next: &Names) -> Result<(), ChangeRefused> {
     let numbers = next.keyspaces().len();
     if numbers <= running.keyspaces().len() {
         return Ok(());
@@ -34,10 +28,6 @@ pub(super) fn check(running: &Names, next: &Names, format: u8) -> Result<(), Cha
              cluster has created {}; nothing was changed. Use an existing keyspace, or restore a backup into a new cluster",
             running.keyspaces().len()
         )
-    } else if numbers > NUMBERS_BEFORE_FORMAT_4 && !Capability::ManyKeyspaces.is_in(format) {
-        let feature =
-            format!("more than {NUMBERS_BEFORE_FORMAT_4} keyspaces over a cluster's lifetime");
-        upgrade_needed_for(&feature, Capability::ManyKeyspaces)
     } else {
         return Ok(());
     };

@@ -3,9 +3,8 @@
 //! The numbers start as the positions in the first topology file. Once nodes have been added or removed, the *configuration*, the versioned
 //! metadata that all nodes agree on, lists the numbers explicitly. A region that returns gets its former number.
 //!
-//! From version 3 of the on-disk format (*format 3*) on, a new node can get the number of a removed node, so the list does not grow with
-//! the number of joins. To the other nodes, the new node looks like a former replica that receives shards again. These conditions make the
-//! reuse safe, and `numbers/tests.rs` tests it:
+//! A new node can get the number of a removed node, so the list does not grow with the number of joins. To the other nodes, the new node
+//! looks like a former replica that receives shards again. These conditions make the reuse safe, and `numbers/tests.rs` tests it:
 //!
 //! - The number stays in its region, because rows and logs derive a write's region from the node number.
 //! - The former node handed over all its writes. The number of a *force-removed* node, which was removed without such a handover, is never
@@ -15,7 +14,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::configuration::Moves;
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::topology::Topology;
@@ -36,9 +34,6 @@ const NODES_BEFORE_REUSE: usize = 256;
 /// The node's status shows a warning when fewer numbers than this are left for new nodes of a region.
 const WARN_BELOW: usize = 128;
 
-/// Replaces [`WARN_BELOW`] before format 3. The threshold is higher, because every join then uses up a number and an upgrade takes time.
-const WARN_BELOW_WITHOUT_REUSE: usize = 512;
-
 /// The facts about a running cluster that decide which node and keyspace numbers a change may use.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reuse {
@@ -54,7 +49,7 @@ pub(crate) struct Reuse {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Release {
-    /// The node is a member, or left before format 3.
+    /// The node is a member, or left before stored format 3.
     #[default]
     Unrecorded,
     /// The node was handing over its data at the last topology change. It may have finished since.
@@ -100,7 +95,7 @@ pub(super) struct Numbered {
     pub(super) region: u8,
     /// Whether the node has left, or is leaving.
     pub(super) former: bool,
-    /// One more than the configuration version to which the node was added, or 0 if the node joined before format 3. It orders
+    /// One more than the configuration version to which the node was added, or 0 if the node joined before stored format 3. It orders
     /// the nodes that have had the same number or the same name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) joined: u64,
@@ -134,10 +129,6 @@ impl Numbers {
         moves: Option<&Moves>,
         reuse: &Reuse,
     ) -> Numbers {
-        let is_recorded = |it: &Numbered| it.joined > 0 || it.release != Release::Unrecorded;
-        if !Capability::NodeNumberReuse.is_in(reuse.format) && !self.nodes.iter().any(is_recorded) {
-            return self.assigned(next, takes_part, 0, 0);
-        }
         for (id, it) in (0..).map(NodeId).zip(&mut self.nodes) {
             let had_loss = moves.is_some_and(|all| all.losses.contains_key(&RegionId(it.region)));
             it.release = match it.release {
@@ -292,17 +283,9 @@ impl Names {
             .or(may_be_forgotten.then_some(NodeId(NODES_MAX as u16)))
     }
 
-    /// Returns a warning if node numbers are running out. `may_reuse` tells whether the cluster writes format 3.
-    pub(crate) fn number_shortage(&self, may_reuse: bool) -> Option<String> {
+    /// Returns a warning if node numbers are running out.
+    pub(crate) fn number_shortage(&self) -> Option<String> {
         let unused = NODES_MAX.saturating_sub(self.nodes().len());
-        if !may_reuse {
-            return (unused < WARN_BELOW_WITHOUT_REUSE).then(|| {
-                format!(
-                    "only {unused} more nodes can join the cluster; upgrade all nodes to stored format 3, which reuses the \
-                     numbers of removed nodes"
-                )
-            });
-        }
         if unused >= WARN_BELOW {
             return None;
         }

@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use hansa_backup::counts::add;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::key::{ClusterId, KeyspaceId, Row, ShardId};
@@ -31,7 +30,6 @@ use super::{Merging, SavedRow, scan_first_row};
 use crate::access::Principal;
 use crate::driver::plain;
 use crate::failure::Failure;
-use crate::format::upgrade_needed;
 use crate::limits::SUBJECTS_AT_ONCE;
 use crate::residency::permits;
 use crate::service::Service;
@@ -166,10 +164,6 @@ impl Service {
             let message = "the encryption keys of data subjects cannot be restored to an earlier \
                            time, because that would reverse erasures";
             return Err(Failure::invalid("keyspace", message));
-        }
-        if !self.try_allows(Capability::PointInTimeRestore)? {
-            let message = upgrade_needed(Capability::PointInTimeRestore);
-            return Err(Failure::not_served(message));
         }
         Ok(id)
     }

@@ -2,12 +2,10 @@
 //! index has them. An index from stored format 6 or earlier may lack them, and gains them when its creation is repeated.
 
 use hansa_backup::indexes::SavedIndex;
-use hansa_consistency::capability::Capability;
 use hansa_proto::v1;
 
 use super::{Catalog, Definition};
 use crate::failure::Failure;
-use crate::format::upgrade_needed_for;
 use crate::service::Service;
 
 impl Definition {
@@ -60,18 +58,6 @@ impl Catalog {
 }
 
 impl Service {
-    /// Rejects a unique index unless all nodes enforce its requirements.
-    pub(in crate::service::indexes) fn check_nodes_enforce_requirements(
-        &self,
-        definition: &Definition,
-    ) -> Result<(), Failure> {
-        if definition.require_types && !self.try_allows(Capability::RequireTypes)? {
-            let message = upgrade_needed_for("new unique indexes", Capability::RequireTypes);
-            return Err(Failure::change_refused(message));
-        }
-        Ok(())
-    }
-
     /// A warning for each unique index that lacks a requirement, with the command that adds it.
     pub(in crate::service) fn lenient_index_warnings(&self) -> Vec<String> {
         let (names, applied) = (self.names(), self.applied_catalog());

@@ -15,7 +15,7 @@ use crate::settings::Names;
 /// The ID that `hansa site resume` records. No rows were restored.
 pub(in crate::service) const RESUMED: u64 = 0;
 
-/// The losses and restores of keyspaces, by their numbers. Empty before stored format 5.
+/// The losses and restores of keyspaces, by their numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(in crate::service) struct RestoreRecords {
     /// The first restore of each keyspace that has finished, or else the newest.

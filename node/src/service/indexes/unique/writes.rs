@@ -7,7 +7,6 @@
 use std::slice::from_ref;
 
 use futures_util::future::BoxFuture;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::Row;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Answer, Command, Reason, Reply, Request};
@@ -139,10 +138,6 @@ impl Service {
                 "internal error: a write cannot become a transaction",
             ));
         };
-        if request.keeps_ttl {
-            self.require_capability(Capability::KeepTtl, request.deadline)
-                .await?;
-        }
         let bytes = match &item.change {
             Some(ItemChange::Put(value)) => value.len(),
             _ => 0,

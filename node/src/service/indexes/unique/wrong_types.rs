@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::index::{IndexId, UniqueIndex};
 use hansa_consistency::key::Row;
 use hansa_consistency::transaction::{Call, Verdict};
@@ -96,8 +95,7 @@ impl Service {
         stored.await.map(drop)
     }
 
-    /// Scans the indexes of earlier versions until the future is dropped. It waits for stored format 6, because those versions would
-    /// discard the result.
+    /// Scans the indexes of earlier versions until the future is dropped.
     pub(super) async fn scan_older_indexes(self: &Arc<Service>) {
         let mut configuration = self.watch_configuration();
         let mut running: Option<(IndexId, ScanPosition)> = None;
@@ -110,8 +108,7 @@ impl Service {
             }
             let first = || {
                 let id = unknown.iter().find(|it| self.is_checker(it.keyspace))?;
-                let is_upgraded = self.allows(Capability::RequireTypes);
-                is_upgraded.then(|| (*id, ScanPosition::default()))
+                Some((*id, ScanPosition::default()))
             };
             running = running.filter(|it| unknown.contains(&it.0)).or_else(first);
             if let Some((id, position)) = running.clone()

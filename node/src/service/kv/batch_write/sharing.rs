@@ -1,7 +1,7 @@
 //! Sends the eventual and session items of a batch to the core, so that the puts to one shard share one log entry.
 //!
 //! The core accepts such puts all together or not at all. In the second case they are sent again separately, and each is forwarded,
-//! rejected or answered as a retry like a single write. Before stored format 5, that happens to all of them.
+//! rejected or answered as a retry like a single write.
 
 use futures_util::future::join_all;
 use hansa_consistency::limits::ATOMIC_CHANGES_MAX;

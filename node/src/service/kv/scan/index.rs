@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::index::{Criteria, Index, Selection};
 use hansa_proto::v1;
 use hansa_proto::v1::RangeSelect;
@@ -54,8 +53,6 @@ impl Service {
             self.check_catalog_is_newest()?;
             return Err(Failure::unknown_index(&request.keyspace, &request.index).at("index"));
         };
-        // A node that knows an index but not the format has an empty store, and would list no rows.
-        self.try_allows(Capability::Indexes)?;
         let selection = selection_of(&index, request)?;
         Ok(QueriedIndex { index, selection })
     }

@@ -1,5 +1,5 @@
 //! The *internal rows* of an endpoint, which hold its own state, such as the records of a stream. They are stored and replicated with a
-//! keyspace, but clients, scans and backups do not see them. They need stored format 5.
+//! keyspace, but clients, scans and backups do not see them.
 //!
 //! Their reads and writes go directly to the core, so they are not sampled as hot keys, and no header is built for them.
 
@@ -7,11 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_consistency::capability::Capability;
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::shard_of;
-use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Answer, Command, Found, Level, Request};
 use hansa_consistency::transaction::Observed;
@@ -129,9 +127,6 @@ impl LocalNode {
         };
         let mut request = self.core_request(command, options)?;
         request.ttl = (!ttl.is_zero()).then_some(ttl);
-        self.0
-            .require_capability(Capability::EndpointRows, request.deadline)
-            .await?;
         match self.0.execute(request).await?.answer {
             Answer::Written { etag, .. } => Ok(etag),
             _ => Err(wrong_answer()),
@@ -146,11 +141,6 @@ impl LocalNode {
     ) -> BoxFuture<'_, Result<InternalPage, Failure>> {
         async move {
             self.local_keyspace(&request.keyspace)?;
-            let within_ms = (u64::from(request.wait_ms) + DEADLINE_DEFAULT_MS).min(DEADLINE_MAX_MS);
-            let deadline = self.0.after(Duration::from_millis(within_ms));
-            self.0
-                .require_capability(Capability::EndpointRows, deadline)
-                .await?;
             let request = v1::ChangesRequest {
                 keyspace: request.keyspace,
                 key_prefix: request.key_prefix,

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
-use hansa_consistency::capability::Capability;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{KeyspaceId, Row, ShardId};
 use hansa_consistency::register::Expect;
@@ -198,11 +197,6 @@ impl LocalNode {
         }
     }
 
-    /// Whether the cluster is known to allow the capability.
-    pub fn allows(&self, capability: Capability) -> bool {
-        self.0.allows(capability)
-    }
-
     /// Reads a row. The header of an internal row is empty.
     pub fn get<'a>(
         &'a self,
@@ -358,11 +352,6 @@ impl LocalNode {
         let served = async move {
             let (service, mut targets) = (&self.0, Vec::with_capacity(rows.len()));
             for (address, access) in &rows {
-                if address.is_internal() {
-                    service
-                        .require_capability(Capability::EndpointRows, service.after(within))
-                        .await?;
-                }
                 targets.push(Target {
                     row: self.resolve(address)?,
                     reads: *access != Access::Replace,

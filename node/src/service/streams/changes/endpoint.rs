@@ -41,8 +41,7 @@ pub(super) fn select_endpoint_rows(options: &mut ReplyOptions, wanted: &mut Chan
 }
 
 impl Service {
-    /// Reads a page of the changes to the internal rows of endpoints. The cluster must write stored format 5, because an older node would
-    /// return the rows of clients instead.
+    /// Reads a page of the changes to the internal rows of endpoints.
     pub(in crate::service) async fn changes_of_endpoint_rows(
         &self,
         request: &v1::ChangesRequest,

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use hansa_backup::log::LoggedChange;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::changes::RowChange;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::codec::Encode as _;
@@ -42,19 +41,6 @@ fn stream_request(request: v1::ReadLogRequest) -> v1::ChangesRequest {
         }),
         ..v1::ChangesRequest::default()
     }
-}
-
-/// Converts the changes of a page to the form that the caller can decode.
-fn logged_changes(changes: &[RowChange], by_region: bool) -> Result<Vec<LoggedChange>, Failure> {
-    let changes = changes.iter().map(logged_change);
-    let mut changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
-    if !by_region {
-        // The caller may have version 0.2.0, which cannot decode a tag.
-        for change in &mut changes {
-            change.transaction = None;
-        }
-    }
-    Ok(changes)
 }
 
 impl Service {
@@ -104,10 +90,8 @@ impl Service {
             // The backup needs the present time also from an idle node that has no peers.
             self.driver.resolve_now();
         }
-        // A node of an earlier version would ignore the request for logged changes, and return ordinary changes.
-        let may_gather = self.allows(Capability::GatheredLogs);
         let served = match self.read_here(&reply_options, wanted.clone()).await {
-            Err(failure) if may_gather && is_specific_to_node(&failure) => {
+            Err(failure) if is_specific_to_node(&failure) => {
                 Box::pin(self.gather(&request, &reply_options, &wanted, failure)).await
             }
             served => served,
@@ -116,7 +100,8 @@ impl Service {
         let served = served?;
         let has_cursor = by_region && self.has_passed_changes(&reply_options, &wanted);
         let (names, page) = (self.names(), &served.page);
-        let changes = logged_changes(&page.changes, by_region)?;
+        let changes = page.changes.iter().map(logged_change);
+        let changes: Vec<LoggedChange> = changes.collect::<Result<_, Failure>>()?;
         let tags = changes.iter().filter_map(|it| it.transaction);
         let last_transaction_ms = tags.map(|it| it.id.started.ms()).max().unwrap_or(0);
         // The stream is complete up to the oldest of the cursor's per-region timestamps. Consider only the regions that write the

@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::capability::Capability;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::request::{Answer, Command, Found, Level};
 use hansa_consistency::session::{Context, SessionToken};
@@ -42,7 +41,7 @@ impl Service {
             let obstacle = held.until(|_, it| it.obstacle()).await;
             sleep(PARKED_AFTER).await;
             let remains = held.until(|_, it| Some(it.obstacle() == Some(obstacle)));
-            let trouble = if !remains.await || !self.allows(Capability::ParkedChanges) {
+            let trouble = if !remains.await {
                 String::new()
             } else {
                 let failure = self.park(held).await.err();

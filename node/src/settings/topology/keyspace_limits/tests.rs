@@ -25,17 +25,8 @@ fn founded() -> Names {
 }
 
 /// Applies `wanted`, encodes the result as a configuration, and decodes that configuration again.
-fn applied(
-    names: &Names,
-    wanted: &TopologySpec,
-    purge: &[String],
-    format: u8,
-) -> Result<Names, String> {
-    let reuse = Reuse {
-        format,
-        ..Reuse::default()
-    };
-    let next = names.applying(wanted, purge, 0, &reuse);
+fn applied(names: &Names, wanted: &TopologySpec, purge: &[String]) -> Result<Names, String> {
+    let next = names.applying(wanted, purge, 0, &Reuse::default());
     let (next, _) = next.map_err(|it| it.to_string())?;
     assert!(may_follow(names.topology(), next.topology()));
     assert!(next.layout().starts_with(names.layout()));
@@ -55,7 +46,7 @@ fn drills(numbers: Range<usize>) -> Vec<String> {
     numbers.map(|it| format!("drill-{it:058}")).collect()
 }
 
-fn create(names: &Names, new: &[String], format: u8) -> Result<Names, String> {
+fn create(names: &Names, new: &[String]) -> Result<Names, String> {
     let mut wanted = names.decided().clone();
     let first = wanted.topology.keyspaces[0].clone();
     for name in new {
@@ -65,14 +56,14 @@ fn create(names: &Names, new: &[String], format: u8) -> Result<Names, String> {
             ..first.clone()
         });
     }
-    applied(names, &wanted, &[], format)
+    applied(names, &wanted, &[])
 }
 
 fn drop_keyspaces(names: &Names, dropped: &[String], purge: &[String]) -> Result<Names, String> {
     let mut wanted = names.decided().clone();
     let keyspaces = &mut wanted.topology.keyspaces;
     keyspaces.retain(|it| !dropped.contains(&it.name));
-    applied(names, &wanted, purge, 3)
+    applied(names, &wanted, purge)
 }
 
 /// Creates and purges keyspaces until the cluster has used `numbers` numbers.
@@ -80,7 +71,7 @@ fn after_drills(mut names: Names, numbers: usize) -> Names {
     while names.keyspaces().len() < numbers {
         let used = names.keyspaces().len();
         let batch = drills(used..numbers.min(used + BATCH));
-        names = create(&names, &batch, 4).unwrap();
+        names = create(&names, &batch).unwrap();
         names = drop_keyspaces(&names, &batch, &batch).unwrap();
     }
     names
@@ -108,27 +99,14 @@ fn number(names: &Names, name: &str) -> Option<usize> {
 
 #[test]
 fn a_dropped_keyspace_counts_until_it_is_purged() {
-    let full = create(&founded(), &drills(2..KEYSPACES_MAX), 4).unwrap();
+    let full = create(&founded(), &drills(2..KEYSPACES_MAX)).unwrap();
     let (old, new) = (["old".to_owned()], ["new".to_owned()]);
     let dropped = drop_keyspaces(&full, &old, &[]).unwrap();
-    let said = create(&dropped, &new, 4).map(drop).unwrap_err();
+    let said = create(&dropped, &new).map(drop).unwrap_err();
     assert!(said.contains("not purged yet"), "{said}");
     let purged = drop_keyspaces(&dropped, &[], &old).unwrap();
-    let created = create(&purged, &new, 4).unwrap();
+    let created = create(&purged, &new).unwrap();
     assert_eq!(number(&created, "new"), Some(KEYSPACES_MAX));
-}
-
-#[test]
-fn the_257th_number_requires_format_4() {
-    let names = after_drills(founded(), 255);
-    let names = create(&names, &["last".to_owned()], 3).unwrap();
-    // Version 0.2.0 cannot read placeholders, which are stored as arrays.
-    assert!(!names.description().unwrap().contains(",\"distinct\","));
-    let new = ["new".to_owned()];
-    let said = create(&names, &new, 3).map(drop).unwrap_err();
-    assert!(said.contains("requires stored format 4"), "{said}");
-    let created = create(&names, &new, 4).unwrap();
-    assert_eq!(number(&created, "new"), Some(256));
 }
 
 #[test]
@@ -155,7 +133,7 @@ fn only_the_most_recently_purged_keyspaces_keep_their_names() {
     let is_kept = keyspaces.map(|it| chosen.level(it).is_some());
     assert_eq!(is_kept, [true, true, false]);
 
-    let again = create(&names, &earliest, 4).unwrap();
+    let again = create(&names, &earliest).unwrap();
     assert_eq!(number(&again, &earliest[0]), Some(600));
 }
 
@@ -171,10 +149,10 @@ fn the_lifetime_limit_is_announced_and_enforced() {
     assert!(warning.starts_with("only 1 more"), "{warning}");
 
     let last = ["last".to_owned()];
-    let names = create(&names, &last, 4).unwrap();
+    let names = create(&names, &last).unwrap();
     assert_eq!(number(&names, "last"), Some(KEYSPACE_NUMBERS_MAX - 1));
     let names = drop_keyspaces(&names, &last, &last).unwrap();
-    let said = create(&names, &last, 4).map(drop).unwrap_err();
+    let said = create(&names, &last).map(drop).unwrap_err();
     assert!(said.contains("at most 16384 keyspaces over"), "{said}");
 
     // A peer message has 4 MiB, and must also fit the largest topology.

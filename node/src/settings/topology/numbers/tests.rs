@@ -1,5 +1,5 @@
-//! Tests of giving the numeric IDs (*numbers*) of removed nodes to new nodes, which is possible from version 3 of the on-disk format
-//! (*format 3*) on. In these tests, each rebalancing ends before the next topology change.
+//! Tests of giving the numeric IDs (*numbers*) of removed nodes to new nodes. In these tests, each
+//! rebalancing ends before the next topology change.
 
 use std::sync::Arc;
 
@@ -14,11 +14,10 @@ const FILE: &str = r#"cluster_id = "c"
                { name = "us", nodes = [{ name = "b", peer_address = "b:1", client_address = "b:2" }] }]
     keyspaces = [{ name = "k", type = "register", shards = 1 }]"#;
 
-fn supported() -> Reuse {
+fn all_informed() -> Reuse {
     Reuse {
-        format: 3,
         known_to_all: u64::MAX,
-        given_up: BTreeSet::new(),
+        ..Reuse::default()
     }
 }
 
@@ -69,7 +68,7 @@ fn number_of_next(names: &Names, region: &str, reuse: &Reuse) -> usize {
 
 #[test]
 fn node_list_stops_growing_and_names_resolve_to_their_newest_node() {
-    let (mut names, reuse) = (founded(), supported());
+    let (mut names, reuse) = (founded(), all_informed());
     for _ in 0..12 {
         names = joined(&names, "eu", 100, &reuse);
         let newest = names.node("x99").unwrap();
@@ -82,12 +81,12 @@ fn node_list_stops_growing_and_names_resolve_to_their_newest_node() {
 
 #[test]
 fn number_is_reused_only_in_its_region_and_when_all_members_know_of_the_removal() {
-    let (names, unused) = (after_many_joins(&supported()), NODES_BEFORE_REUSE + 2);
-    assert_eq!(number_of_next(&names, "eu", &supported()), 2);
-    assert_eq!(number_of_next(&names, "us", &supported()), unused);
+    let (names, unused) = (after_many_joins(&all_informed()), NODES_BEFORE_REUSE + 2);
+    assert_eq!(number_of_next(&names, "eu", &all_informed()), 2);
+    assert_eq!(number_of_next(&names, "us", &all_informed()), unused);
     let lagging = Reuse {
         known_to_all: names.version() - 1,
-        ..supported()
+        ..all_informed()
     };
     assert_eq!(number_of_next(&names, "eu", &lagging), unused);
 }
@@ -96,30 +95,37 @@ fn number_is_reused_only_in_its_region_and_when_all_members_know_of_the_removal(
 fn number_of_a_force_removed_node_is_not_reused() {
     let forced = Reuse {
         given_up: [NodeId(2)].into(),
-        ..supported()
+        ..all_informed()
     };
     assert_eq!(
-        number_of_next(&after_many_joins(&forced), "eu", &supported()),
+        number_of_next(&after_many_joins(&forced), "eu", &all_informed()),
         3
     );
 }
 
 #[test]
-fn joins_are_not_recorded_and_numbers_are_not_reused_before_format_3() {
-    let old = Reuse {
-        format: 2,
-        ..supported()
-    };
-    let names = after_many_joins(&old);
-    let description = names.description().unwrap();
-    assert!(!description.contains("joined") && !description.contains("release"));
-    assert_eq!(number_of_next(&names, "eu", &old), NODES_BEFORE_REUSE + 2);
-    assert_eq!(number_of_next(&names, "eu", &supported()), 2);
+fn number_of_a_node_that_left_before_stored_format_3_is_reused() {
+    let names = after_many_joins(&all_informed());
+    let mut numbers = names.numbers();
+    for it in &mut numbers.nodes {
+        (it.joined, it.release) = (0, Release::Unrecorded);
+    }
+    let next = joined(&founded(), "eu", 1, &all_informed());
+    let takes_part = |id| names.takes_part(id);
+    let numbers = numbers.followed_by(
+        next.decided(),
+        &takes_part,
+        names.version(),
+        None,
+        &all_informed(),
+    );
+    assert_eq!(numbers.newest_by_name()["x0"], NodeId(2));
+    assert_eq!(numbers.nodes.len(), NODES_BEFORE_REUSE + 2);
 }
 
 #[test]
 fn both_sides_of_a_handshake_detect_a_node_whose_number_was_reused() {
-    let reuse = supported();
+    let reuse = all_informed();
     let stale = joined(&founded(), "eu", NODES_BEFORE_REUSE, &reuse);
     let current = joined(&left(&stale, NODES_BEFORE_REUSE, &reuse), "eu", 1, &reuse);
     let (a, x0) = (NodeId(0), NodeId(2));
@@ -134,7 +140,7 @@ fn both_sides_of_a_handshake_detect_a_node_whose_number_was_reused() {
 #[test]
 fn retry_may_name_an_unknown_node_once_node_numbers_are_reused() {
     assert_eq!(founded().first_node_of_retry("gone"), None);
-    let names = after_many_joins(&supported());
+    let names = after_many_joins(&all_informed());
     let gone = names.first_node_of_retry("gone").unwrap();
     assert_eq!(names.topology().region_of(gone), None);
     assert_eq!(names.first_node_of_retry("b"), Some(NodeId(1)));
@@ -142,16 +148,13 @@ fn retry_may_name_an_unknown_node_once_node_numbers_are_reused() {
 }
 
 #[test]
-fn number_shortage_warning_comes_earlier_before_format_3_and_names_a_region_from_format_3_on() {
-    let old = Reuse::default();
-    let churn = |names: &Names| left(&joined(names, "eu", 225, &old), 225, &old);
-    let names = churn(&churn(&founded()));
-    assert_eq!(names.number_shortage(false), None);
-    let names = churn(&names);
-    let warning = names.number_shortage(false).unwrap();
-    assert!(warning.contains("only 347 more") && warning.contains("format 3"));
-    assert_eq!(names.number_shortage(true), None);
-    let warning = churn(&names).number_shortage(true).unwrap();
+fn number_shortage_warning_names_a_region_without_reusable_numbers() {
+    // The members lag, so no number is reused.
+    let lagging = Reuse::default();
+    let churn = |names: &Names| left(&joined(names, "eu", 225, &lagging), 225, &lagging);
+    let names = churn(&churn(&churn(&founded())));
+    assert_eq!(names.number_shortage(), None);
+    let warning = churn(&names).number_shortage().unwrap();
     assert!(warning.starts_with("only 122 more nodes can join region us"));
 }
 
@@ -159,15 +162,15 @@ fn number_shortage_warning_comes_earlier_before_format_3_and_names_a_region_from
 fn shortage_counts_the_numbers_of_force_removed_nodes_as_used() {
     let mut names = founded();
     for _ in 0..4 {
-        assert_eq!(names.number_shortage(true), None);
-        names = joined(&names, "eu", 225, &supported());
+        assert_eq!(names.number_shortage(), None);
+        names = joined(&names, "eu", 225, &all_informed());
         let added = names.members().map(|(node, _)| node);
         let forced = Reuse {
             given_up: added.filter(|it| it.0 > 1).collect(),
-            ..supported()
+            ..all_informed()
         };
         names = left(&names, 225, &forced);
     }
-    let warning = names.number_shortage(true).unwrap();
+    let warning = names.number_shortage().unwrap();
     assert!(warning.starts_with("only 122 more nodes can join region eu"));
 }

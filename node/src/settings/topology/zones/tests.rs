@@ -28,11 +28,7 @@ fn zoned(zones: &str) -> TopologySpec {
 
 /// Applies `wanted` to `names`, encodes the result as a configuration, and decodes that configuration again.
 fn applied(names: &Names, wanted: &TopologySpec) -> Names {
-    let reuse = Reuse {
-        format: 3,
-        ..Reuse::default()
-    };
-    let (next, _) = names.applying(wanted, &[], 0, &reuse).unwrap();
+    let (next, _) = names.applying(wanted, &[], 0, &Reuse::default()).unwrap();
     let (moves, version) = (
         names.moves().cloned().unwrap_or_default(),
         names.version() + 1,
@@ -92,15 +88,6 @@ fn editing_zones_in_the_file_needs_a_new_cluster_unless_the_same_nodes_share_zon
             "{old} {new}"
         );
     }
-}
-
-#[test]
-fn adding_zones_to_a_cluster_requires_stored_format_3() {
-    let names = zoned("").names().unwrap();
-    let error = names
-        .applying(&zoned("xxxx"), &[], 0, &Reuse::default())
-        .unwrap_err();
-    assert!(error.to_string().contains("stored format 3"), "{error}");
 }
 
 #[test]
