@@ -15,7 +15,6 @@
 //! | `seal.rs` | Sealing a writer's logs |
 //! | `transfer.rs` | Copying a shard's state to another replica |
 //! | `repair.rs` | Comparing and repairing rows |
-//! | `format1.rs` | Recovering votes in stored format 1 |
 //!
 //! `keyspaces.rs` lists the keyspaces that a message refers to, and `request_ids.rs` compresses the tables of request IDs.
 
@@ -32,7 +31,6 @@ use crate::version::{Origin, Seq, ShardEpoch};
 
 mod delegation;
 mod envelope;
-mod format1;
 mod history;
 mod keyspaces;
 pub mod range;
@@ -43,7 +41,6 @@ mod transfer;
 
 pub use delegation::{Delegate, Delegated};
 pub use envelope::{Envelope, Message, Progress};
-pub use format1::{Handover, HandoverRest, Readmit};
 pub(crate) use history::HistoryRun;
 pub use history::{History, HistoryPage, HistoryRequest};
 pub use repair::{Repair, secret};

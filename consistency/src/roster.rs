@@ -1,15 +1,15 @@
 //! The *roster* of stored format 1 records which replicas of a region may write. A replica that may not write is *closed*, and the roster
-//! records the last position, or *end*, of each of its logs. From format 2 on, the replicas instead decide the ends of one writer's logs at
-//! a time, in a *seal*.
+//! records the last position, or *end*, of each of its logs. A replica set's last roster ends all of its logs. After that, the replicas
+//! decide the ends of one writer's logs at a time, in a *seal*.
 //!
 //! The replicas that hold the same shards in one region decide each [`Roster`] version with Paxos: a majority promises
-//! a ballot, and a roster is chosen when a majority accepts it under that ballot. A promise can include a *fence*: the
-//! [`Acceptor`] rejects one node's entries from then on. After a majority has fenced a node, the [`longest`] log among
+//! a ballot, and a roster is chosen when a majority accepts it under that ballot. A promise includes *fences*: the
+//! [`Acceptor`] rejects the fenced nodes' entries from then on. After a majority has fenced a node, the [`longest`] log among
 //! that majority contains every entry that the node committed. Once a roster records the end of a log, later rosters
 //! never extend it.
 //!
 //! This file has the data and the acceptor's rules, and `roster/decree.rs` has the messages.
-//! `replica/membership/format1.rs` sends the messages and updates the logs.
+//! `replica/membership/migration.rs` sends the messages and updates the logs.
 //! `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the reason for each rule.
 //!
 //! A replica writes in a *term*, which is named after the roster version that allowed the replica to write.
@@ -19,7 +19,6 @@ use std::sync::Arc;
 
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
 use crate::key::{KeyspaceId, NodeId, ShardId};
-use crate::quorum::majority;
 use crate::version::{Ballot, Origin, Seq};
 
 mod decree;
@@ -133,14 +132,6 @@ impl Roster {
         }
     }
 
-    /// Whether a majority of the replicas stays open if `node` is closed. Any majority can let a closed replica write again, but other
-    /// nodes consult only the open replicas to learn whether they have all of the region's writes. Every majority must therefore contain an
-    /// open replica.
-    pub fn may_close(&self, node: NodeId) -> bool {
-        let open = self.members.values().filter(|m| **m != Member::Closed);
-        self.term(node).is_some() && open.count() > majority(self.members.len())
-    }
-
     /// The next roster, which ends a replica's logs at `ends` and closes the replica.
     #[must_use]
     pub fn closing(&self, node: NodeId, ends: Ends) -> Roster {
@@ -180,18 +171,6 @@ impl Roster {
             gap.add_to(&mut next.gaps);
         }
         next
-    }
-
-    /// The same roster with a replica's log ends lowered to the positions from `held`, because the later entries are
-    /// lost.
-    #[must_use]
-    pub fn shortened(mut self, node: NodeId, held: impl Fn(ShardId, Origin) -> Seq) -> Roster {
-        for ((shard, origin), end) in &mut self.ends {
-            if origin.node == node {
-                *end = held(*shard, *origin).min(*end);
-            }
-        }
-        self
     }
 
     fn next(&self, node: NodeId, member: Member, ends: Ends) -> Roster {
@@ -266,8 +245,8 @@ impl Default for Acceptor {
 }
 
 impl Acceptor {
-    /// Promises a ballot for the roster after `known`, which is the newest roster known to be chosen. Also fences the
-    /// `closing` replicas for all terms so far.
+    /// Promises a ballot for the roster after `known`, which is the newest roster known to be chosen. Also fences all
+    /// replicas for all terms so far.
     ///
     /// # Errors
     /// [`Nack`] when a higher ballot was promised, or `version` is not the next one.
@@ -275,13 +254,12 @@ impl Acceptor {
         &mut self,
         ballot: Ballot,
         version: Version,
-        closing: impl IntoIterator<Item = NodeId>,
         known: &Roster,
     ) -> Result<Option<(Ballot, Arc<Roster>)>, Nack> {
         self.check(ballot, version, known)?;
         self.promised = ballot;
-        for node in closing {
-            let fence = self.fences.entry(node).or_default();
+        for node in known.members.keys() {
+            let fence = self.fences.entry(*node).or_default();
             *fence = (*fence).max(known.version);
         }
         Ok(self.accepted.clone())

@@ -60,7 +60,7 @@ pub(super) fn dependency_of(message: &Message) -> Dependency {
         Message::Roster(decree) if !decree.is_vote() => Dependency::Stored,
         // A node that is recovering lost data sends a new ballot and a new shard epoch in these requests. Both are clock values, which the
         // node must not reuse after a crash.
-        Message::Transfer(Transfer::Fetch(_)) | Message::Readmit(_) => Dependency::Clock,
+        Message::Transfer(Transfer::Fetch(_)) => Dependency::Clock,
         Message::History(History::Request(..)) => Dependency::Nothing,
         Message::Seal(word) if !word.is_vote() => Dependency::Stored,
         Message::Chain(word) if !word.is_vote() => Dependency::Stored,
@@ -79,7 +79,6 @@ pub(super) fn dependency_of(message: &Message) -> Dependency {
         | Message::Delegated(_)
         | Message::ReadAnswer { .. }
         | Message::RangeReport(_)
-        | Message::Handover(_)
         | Message::Transfer(Transfer::Page(_))
         | Message::History(History::Page(..))
         | Message::Collected(..) => Dependency::Vote,

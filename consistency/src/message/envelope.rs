@@ -24,8 +24,8 @@ use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::range::{RangeReport, RangeRequest};
 use crate::message::{
-    Append, Delegate, Delegated, Handover, Heartbeat, History, Prefix, Readmit, Receiver, Repair,
-    Run, Sealing, Snapshot, Statement, Transfer, Vote,
+    Append, Delegate, Delegated, Heartbeat, History, Prefix, Receiver, Repair, Run, Sealing,
+    Snapshot, Statement, Transfer, Vote,
 };
 use crate::register::{Batch, Combined, Promise, ReadAnswer, StrongValue};
 use crate::request::{Refusal, Reply, Request};
@@ -295,7 +295,7 @@ pub enum Message {
     // --- closing a writer's logs
     /// A message with which the replicas of one region decide a *seal*: the positions at which one writer's logs end.
     Seal(Sealing),
-    /// A message about the *roster*, the list of a region's replicas that may write. Stored format 1 uses rosters instead of seals.
+    /// A message about the *roster*, the list of a region's replicas that may write. A replica set uses seals after its last roster.
     Roster(Decree),
 
     // --- the configuration
@@ -330,11 +330,6 @@ pub enum Message {
         /// Whether the sender has lost data itself. If so, its response does not count.
         lost: bool,
     },
-    /// Requests a shard's votes after the sender has lost its data. Stored format 1 uses this message instead of a
-    /// [`Fetch`](crate::message::Fetch).
-    Readmit(Readmit),
-    /// The response to `Readmit`. Stored format 1 uses this message instead of a [`Page`](crate::message::Page).
-    Handover(Handover),
     /// A message was dropped because its timestamp was too far ahead of the time at this node.
     ClockRefused {
         /// How far the timestamp was ahead, in milliseconds.
@@ -370,7 +365,6 @@ impl Message {
                 | Message::RangeReport(_)
                 | Message::Heartbeat(_)
                 | Message::Progress(_)
-                | Message::Handover(_)
                 | Message::Transfer(Transfer::Page(_))
                 | Message::History(History::Page(..))
                 | Message::Collected(..)
@@ -404,7 +398,6 @@ impl Message {
                 | Message::Delegated(_)
                 | Message::Combine { .. }
                 | Message::Collect(_)
-                | Message::Readmit(_)
                 | Message::Seal(_)
                 | Message::Transfer(_)
                 | Message::History(_)
@@ -467,8 +460,6 @@ impl Message {
             Message::StartAnswer { .. } => "start_answer",
             Message::Collect(_) => "collect",
             Message::Collected(..) => "collected",
-            Message::Readmit(_) => "readmit",
-            Message::Handover(_) => "handover",
             Message::ClockRefused { .. } => "clock_refused",
         }
     }

@@ -22,8 +22,6 @@ impl Message {
             Message::Snapshot(it) => each(it.shard.keyspace),
             Message::Collect(it) => each(it.shard.keyspace),
             Message::Collected(it, _) => each(it.shard.keyspace),
-            Message::Readmit(it) => each(it.shard.keyspace),
-            Message::Handover(it) => each(it.shard.keyspace),
             Message::Transfer(it) => each(it.shard().keyspace),
             Message::History(it) => each(it.shard().keyspace),
             Message::Pull { shard, .. } | Message::Entries { shard, .. } => each(shard.keyspace),
@@ -113,8 +111,7 @@ fn of_repair(repair: &Repair, each: &mut KeyspaceVisitor<'_>) {
 fn of_decree(decree: &Decree, each: &mut KeyspaceVisitor<'_>) {
     match decree {
         Decree::Tails { tails } => tails.iter().for_each(|it| each(it.shard.keyspace)),
-        Decree::Prepare { .. }
-        | Decree::Last { .. }
+        Decree::Last { .. }
         | Decree::Promised { .. }
         | Decree::Accept { .. }
         | Decree::Accepted { .. }

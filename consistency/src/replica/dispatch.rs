@@ -287,8 +287,6 @@ impl Replica {
             Message::Repair(what) => self.on_repair(step, from, what),
             Message::Collect(peer_request) => self.on_collect(step, from, peer_request),
             Message::Collected(answer, ballots) => self.on_collected(step, from, answer, &ballots),
-            Message::Readmit(peer_request) => self.on_readmit(step, from, peer_request),
-            Message::Handover(page) => self.on_handover(step, from, page),
             Message::Relayed(envelope) if self.is_valid_relayed_message(&envelope) => {
                 step.note(Note::Relayed);
                 self.on_received(step, *envelope);
@@ -384,11 +382,7 @@ impl Replica {
                     self.begin_stage(step);
                     self.refuse_unreachable(step);
                 }
-                InternalEvent::Fetched(from, shard) => {
-                    self.end_needless_copy(step, shard);
-                    self.on_pulled_whole(step, from, shard);
-                }
-                InternalEvent::StillCopied(shard) => self.end_needless_copy(step, shard),
+                InternalEvent::CopyMayBeNeedless(shard) => self.end_needless_copy(step, shard),
                 InternalEvent::Committed(shard) => self.wake_sessions(step, shard),
                 InternalEvent::Progressed(shard) => {
                     self.wake_sessions(step, shard);

@@ -12,11 +12,9 @@ use super::pending::JobId;
 pub(crate) enum InternalEvent {
     /// This node has lost data and has stopped voting as a Paxos acceptor.
     VoteLost,
-    /// A peer has sent all of its data for a shard.
-    Fetched(NodeId, ShardId),
-    /// Log truncation has visited a shard whose rows are still being copied from a peer. Log entries may have delivered the same data in
-    /// the meantime. The copy should then end, because repair and tombstone collection wait for it.
-    StillCopied(ShardId),
+    /// A peer has sent all of its data for a shard, or log truncation has visited the shard. If its rows are still being copied, log entries
+    /// may have delivered the same data in the meantime. The copy should then end, because repair and tombstone collection wait for it.
+    CopyMayBeNeedless(ShardId),
     /// Entries of this node have been committed in a shard.
     Committed(ShardId),
     /// This node has received more of other nodes' writes to a shard.

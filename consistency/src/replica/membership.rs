@@ -33,9 +33,9 @@
 //! 2. `membership/seal.rs`: ending the logs of an unresponsive writer, and resuming them.
 //! 3. `membership/reconfigure.rs`: deciding the next configuration, and the stages of a move.
 //! 4. `membership/transfer.rs`: copying a shard's rows and votes, for both recovery and moves.
-//! 5. `membership/format1.rs`: the older protocols of stored format 1. Skip it unless a change affects upgrades.
+//! 5. `membership/migration.rs`: the way from the records of stored format 1, or from an empty store, to seals and a configuration.
 
-mod format1;
+mod migration;
 #[cfg(feature = "mutants")]
 mod mutants;
 pub(super) mod reconfigure;
@@ -91,8 +91,8 @@ pub(super) struct Membership {
     loss: Option<lost::LossRecovery>,
     unrecoverable: lost::unrecoverable::UnrecoverableShards,
     evicted: stores::EvictionState,
-    reported_evictions: format1::evictions::ReportedEvictions,
-    rosters: format1::rosters::Rosters,
+    reported_evictions: migration::evictions::ReportedEvictions,
+    rosters: migration::rosters::Rosters,
 }
 
 impl Membership {
@@ -128,8 +128,8 @@ impl Membership {
             loss: None,
             unrecoverable: lost::unrecoverable::UnrecoverableShards::load(reader)?,
             evicted: stores::EvictionState::default(),
-            reported_evictions: format1::evictions::ReportedEvictions::default(),
-            rosters: format1::rosters::Rosters::default(),
+            reported_evictions: migration::evictions::ReportedEvictions::default(),
+            rosters: migration::rosters::Rosters::default(),
         })
     }
 
@@ -143,7 +143,7 @@ impl Membership {
         self.opened_newest
     }
 
-    pub(super) fn rosters(&self) -> &format1::rosters::Rosters {
+    pub(super) fn rosters(&self) -> &migration::rosters::Rosters {
         &self.rosters
     }
 

@@ -92,8 +92,6 @@ pub struct Status {
     pub ended_logs: usize,
     /// The newest version of the cluster configuration that this node knows to be chosen.
     pub configuration: Option<Arc<Configuration>>,
-    /// Whether every node supports a stored format that has configurations.
-    pub may_configure: bool,
     /// Among the nodes that vote on the cluster configuration, those that are unreachable or not voting. Empty if enough nodes remain to
     /// choose the next configuration.
     pub deciders_missed: Vec<NodeId>,
@@ -177,7 +175,6 @@ impl Replica {
                 .map(|it| it.known.ends().len())
                 .sum(),
             configuration: self.configuration().cloned(),
-            may_configure: self.may_configure(),
             deciders_missed: self.deciders_missed(monotonic),
             moves: self.move_status(),
             conflicts: self.maintenance.conflicts_found(),

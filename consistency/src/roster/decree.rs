@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{End, Ends, Roster, Version, ends_from};
 use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder};
-use crate::key::{KeyspaceId, NodeId, ShardId};
+use crate::key::{KeyspaceId, ShardId};
 use crate::version::{Ballot, Origin, Seq};
 
 /// The last entries of a log that is being closed, whether or not they are committed.
@@ -32,19 +32,9 @@ pub struct Tail {
 /// One message about a roster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Decree {
-    /// Asks a replica to promise a ballot for the roster after `known`, and to fence the `closing` replica for all
-    /// terms so far.
-    Prepare {
-        /// The ballot, which identifies the proposal in every response.
-        ballot: Ballot,
-        /// The newest roster that the sender knows to be chosen.
-        known: Arc<Roster>,
-        /// The replica whose logs will end.
-        closing: Option<NodeId>,
-    },
-    /// Like `Prepare`, but for the final roster, so it fences all replicas.
+    /// Asks a replica to promise a ballot for the roster after `known`, and to fence all replicas for all terms so far.
     Last {
-        /// The ballot.
+        /// The ballot, which identifies the proposal in every response.
         ballot: Ballot,
         /// The newest roster that the sender knows to be chosen.
         known: Arc<Roster>,
@@ -89,7 +79,8 @@ pub enum Decree {
         /// The entries of each log.
         tails: Vec<Tail>,
     },
-    /// The sender has fenced the receiver, and rejects the entries that the receiver wrote in this term.
+    /// The sender has fenced the receiver, and rejects the entries that the receiver wrote in this term. Only release 0.5.0 sends this
+    /// message, and it needs no reaction.
     Fenced {
         /// The shard of the rejected entries.
         shard: ShardId,
@@ -143,16 +134,6 @@ impl Encode for Tail {
 impl Encode for Decree {
     fn encode(&self, out: &mut Encoder) {
         match self {
-            Decree::Prepare {
-                ballot,
-                known,
-                closing,
-            } => {
-                out.u8(0);
-                out.put(ballot);
-                out.put(known.as_ref());
-                out.option(closing.map(|node| u64::from(node.0)).as_ref());
-            }
             Decree::Promised {
                 ballot,
                 accepted,
@@ -210,14 +191,12 @@ impl Encode for Decree {
     fn decode(input: &mut Decoder) -> Decoded<Decree> {
         let what = "roster message";
         Ok(match input.u8(what)? {
-            0 => Decree::Prepare {
-                ballot: input.get()?,
-                known: Arc::new(input.get()?),
-                closing: match input.bool("closing")? {
-                    true => Some(NodeId(input.small("node")?)),
-                    false => None,
-                },
-            },
+            // Release 0.5.0 uses this tag to finish an accepted roster. It asks for at most one fence, and further fences are harmless.
+            0 => {
+                let (ballot, known) = (input.get()?, Arc::new(input.get()?));
+                input.option::<u64>()?;
+                Decree::Last { ballot, known }
+            }
             1 => Decree::Promised {
                 ballot: input.get()?,
                 accepted: match input.bool("accepted roster")? {

@@ -69,22 +69,6 @@ fn recorded_log_end_never_changes() {
 }
 
 #[test]
-fn roster_always_allows_a_majority_of_replicas_to_write() {
-    for (count, closable) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
-        let mut roster = Roster::first(nodes(count));
-        let mut closed = 0;
-        for node in nodes(count) {
-            if roster.may_close(node) {
-                roster = roster.closing(node, Ends::new());
-                closed += 1;
-                assert!(!roster.may_close(node), "twice");
-            }
-        }
-        assert_eq!(closed, closable, "{count} replicas");
-    }
-}
-
-#[test]
 fn log_ends_at_the_longest_reported_prefix() {
     let log = (SHARD, origin(X, 1));
     let other = (SHARD, origin(X, 2));
@@ -93,22 +77,22 @@ fn log_ends_at_the_longest_reported_prefix() {
 }
 
 #[test]
-fn acceptor_rejects_lower_ballots_and_the_fenced_node_after_a_promise() {
+fn acceptor_rejects_lower_ballots_and_all_entries_after_a_promise() {
     let known = Roster::first(nodes(3));
     let mut acceptor = Acceptor::default();
     assert!(acceptor.takes(X, 0, &known));
-    assert_eq!(acceptor.prepare(ballot(2), 1, Some(X), &known), Ok(None));
+    assert_eq!(acceptor.prepare(ballot(2), 1, &known), Ok(None));
     assert!(!acceptor.takes(X, 0, &known));
-    assert!(acceptor.takes(NodeId(1), 0, &known));
+    assert!(!acceptor.takes(NodeId(1), 0, &known));
     let nack = Err(Nack {
         promised: ballot(2),
     });
-    assert_eq!(acceptor.prepare(ballot(1), 1, None, &known), nack.clone());
+    assert_eq!(acceptor.prepare(ballot(1), 1, &known), nack.clone());
     // Only the next version can be prepared.
-    assert_eq!(acceptor.prepare(ballot(3), 2, None, &known), nack);
+    assert_eq!(acceptor.prepare(ballot(3), 2, &known), nack);
     let next = Arc::new(known.closing(X, Ends::new()));
     assert!(acceptor.accept(ballot(1), &next, &known).is_err());
-    // The acceptor keeps rejecting X's entries of term 0, although the proposal to close X's logs failed. X can write again only in a new
+    // The acceptor keeps rejecting X's entries of term 0, although the proposal failed. X can write again only in a new
     // term.
     let begun = known.opening(X, ends(1, 1));
     acceptor.learn(&begun);
@@ -132,7 +116,7 @@ fn accepted_roster_is_kept_until_its_version_is_known_to_be_chosen() {
         Some(1),
         "an older one settles nothing"
     );
-    let found = acceptor.prepare(ballot(2), 1, None, &known);
+    let found = acceptor.prepare(ballot(2), 1, &known);
     assert_eq!(found, Ok(Some((ballot(1), closed.clone()))));
     acceptor.learn(&closed);
     assert_eq!((acceptor.unresolved(), acceptor.newest(&closed)), (None, 1));
@@ -171,7 +155,7 @@ proptest! {
         let mut acceptor = Acceptor::default();
         let version = roster.version() + 1;
         let next = Arc::new(roster.closing(NodeId(fence), Ends::new()));
-        prop_assert!(acceptor.prepare(ballot(n), version, Some(NodeId(fence)), &roster).is_ok());
+        prop_assert!(acceptor.prepare(ballot(n), version, &roster).is_ok());
         prop_assert_eq!(Acceptor::from_record(&acceptor.to_record()), Ok(acceptor.clone()));
         prop_assert!(acceptor.accept(ballot(n), &next, &roster).is_ok());
         prop_assert_eq!(Acceptor::from_record(&acceptor.to_record()), Ok(acceptor));

@@ -8,8 +8,8 @@ use crate::clock::Hlc;
 use crate::configuration::Chain;
 use crate::key::{ClusterId, KeyspaceId, NodeId, Row, ShardId};
 use crate::message::{
-    Append, Delegate, Delegated, Envelope, Handover, Heartbeat, History, HistoryPage, Message,
-    Page, Readmit, Repair, Run, SealStep, Sealing, Snapshot, Transfer, Vote,
+    Append, Delegate, Delegated, Envelope, Heartbeat, History, HistoryPage, Message, Page, Repair,
+    Run, SealStep, Sealing, Snapshot, Transfer, Vote,
 };
 use crate::register::{Batch, Combined, Executed, Promise, Promises, ReadAnswer};
 use crate::request::{Command, Level, Reason, Refusal, Request};
@@ -279,21 +279,7 @@ fn next_of_pages(message: &Message) -> Option<Message> {
             retired: Hlc::ZERO,
         }),
         Message::Snapshot(_) => Message::Repair(Repair::Later { number: 1 }),
-        Message::Repair(_) => Message::Readmit(Readmit {
-            shard,
-            epoch: ShardEpoch::default(),
-            ballot,
-            after: Bytes::new(),
-            logs: Vec::new(),
-        }),
-        Message::Readmit(_) => Message::Handover(Handover {
-            shard,
-            epoch: ShardEpoch::default(),
-            after: Bytes::new(),
-            slots: Vec::new(),
-            rest: None,
-        }),
-        Message::Handover(_) => Message::Collect(Collect {
+        Message::Repair(_) => Message::Collect(Collect {
             shard,
             round: 1,
             step: Step::Agree,

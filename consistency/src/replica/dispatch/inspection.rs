@@ -12,10 +12,12 @@ use bytes::Bytes;
 use crate::clock::{Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
+use crate::layout;
 use crate::message::range::{RangeReport, RangeRequest};
 use crate::port::{Damaged, Reader};
 use crate::record::RequestId;
 use crate::request::Request;
+use crate::roster::Ends;
 use crate::task::BackgroundTask;
 use crate::topology::Topology;
 use crate::version::{Origin, Seq};
@@ -24,6 +26,7 @@ use crate::replica::pending::Requester;
 use crate::replica::sessions::time::HeartbeatTime;
 use crate::replica::shard::LogStates;
 use crate::replica::step::Step;
+use crate::replica::stored::read_named;
 use crate::replica::{Replica, Timer};
 
 pub use crate::replica::summaries::SummaryAudit;
@@ -97,6 +100,22 @@ pub fn applied_position(record: &Bytes, shard: ShardId) -> Option<Seq> {
     let LogStates(states) = LogStates::from_record(record).ok()?;
     let (_, log) = states.into_iter().find(|it| it.0 == shard.index)?;
     Some(log.applied)
+}
+
+/// The last stored position of each log in a store.
+///
+/// # Errors
+/// [`Damaged`] if a record of log positions is damaged.
+pub fn logged_positions(reader: &dyn Reader) -> Result<Ends, Damaged> {
+    let mut positions = Ends::new();
+    read_named::<LogStates>(reader, layout::LOGS, |key, LogStates(states)| {
+        if let Some((first, origin)) = layout::log_states_of(key) {
+            for (index, log) in states.into_iter().filter(|it| it.1.logged > 0) {
+                positions.insert((ShardId { index, ..first }, origin), log.logged);
+            }
+        }
+    })?;
+    Ok(positions)
 }
 
 /// The origin of this node's newest logs.

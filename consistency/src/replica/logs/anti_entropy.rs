@@ -361,7 +361,7 @@ impl Replica {
         } else if whole && pull.is_some() {
             // This node now has all of the peer's data for the shard: the reply answers a pull that this node has sent since it started,
             // and no entry is missing up to the positions that the peer has reported.
-            step.emit(InternalEvent::Fetched(from, shard));
+            step.emit(InternalEvent::CopyMayBeNeedless(shard));
         }
         self.catch_up(step, from, None);
         if !more {

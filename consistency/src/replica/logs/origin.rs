@@ -97,11 +97,7 @@ impl Replica {
         let known = std::mem::take(&mut self.logs.origins.all);
         self.logs.origins.all = told.into_iter().filter(|it| !known.contains(it)).collect();
         self.logs.origins.all.extend(known);
-        if self.may_configure() {
-            // Set `lost` only if all nodes can read stored format 2. Format 1 cannot decode this field, and records the ends of the logs in
-            // its list of a region's writers (`membership/format1.rs`) instead.
-            self.logs.origins.lost = self.logs.origins.all.len();
-        }
+        self.logs.origins.lost = self.logs.origins.all.len();
         self.store_origins(step);
     }
 

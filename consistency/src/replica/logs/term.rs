@@ -13,7 +13,7 @@
 //! unresponsive writer: it states in heartbeats that the writer has written nothing beyond the seal. A *neighbour* is
 //! another replica of the shard in the same region.
 //!
-//! In stored format 1, *rosters*, which list the replicas that may write, take the place of seals (`membership/format1/rosters.rs`).
+//! Until a replica set has decided its last *roster*, that list of its writers takes the place of seals (`membership/migration.rs`).
 
 use crate::key::{NodeId, ShardId};
 use crate::layout;
@@ -25,7 +25,6 @@ use crate::replica::seals::{Seal, SealAttemptId, Seals, term_of};
 use crate::replica::step::Step;
 use crate::replica::stored::read_named;
 use crate::replica::{Replica, Standing};
-use crate::roster::Decree;
 use crate::version::{Ballot, Origin, Seq};
 
 /// A flag in the term number of a push, set if the term comes from a seal. The term numbers of rosters never have this bit.
@@ -216,7 +215,7 @@ impl Replica {
     ) -> bool {
         let writer = origin.node;
         if self.keeps_roster(shard) {
-            return self.accepts_by_roster(step, shard, origin, number);
+            return self.accepts_by_roster(shard, origin, number);
         }
         if number & SEALED == 0 {
             return false;
@@ -229,32 +228,6 @@ impl Replica {
         let seal = self.seal_after_choice(step, shard, writer, seal, term);
         self.keep_seal(step, shard, writer, seal);
         true
-    }
-
-    /// Decides by the roster whether a neighbour's entries may be logged, in stored format 1.
-    fn accepts_by_roster(
-        &mut self,
-        step: &mut Step<'_>,
-        shard: ShardId,
-        origin: Origin,
-        term: u64,
-    ) -> bool {
-        let takes = self.roster_takes(shard, origin.node, term);
-        if takes == Some(false) {
-            self.send(
-                step,
-                origin.node,
-                Message::Roster(Decree::Fenced { shard, term }),
-            );
-        }
-        if let Some(held) = self
-            .shards
-            .get_mut(&shard)
-            .filter(|_| takes == Some(true) && term > 0)
-        {
-            held.logs.entry(origin).or_default().term = term;
-        }
-        takes == Some(true)
     }
 
     /// Rejects a ballot for a writer's logs, and reports the ballots that are promised in these shards.

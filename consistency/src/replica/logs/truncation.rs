@@ -107,7 +107,7 @@ impl Replica {
         self.logs.weight.last_visited = shards.last().copied();
         for shard in shards {
             if self.shards.get(&shard).is_some_and(|it| it.copy.is_some()) {
-                step.emit(InternalEvent::StillCopied(shard));
+                step.emit(InternalEvent::CopyMayBeNeedless(shard));
             }
             for (origin, upto) in self.dispensable(step, shard) {
                 self.drop_entries(step, shard, origin, upto);

@@ -150,12 +150,7 @@ impl Replica {
 
     /// Whether this node can hear a writer that the proposer suspects. If it can, it does not promise, so that one bad link cannot cause a
     /// seal.
-    pub(crate) fn can_reach_suspect(
-        &self,
-        now: Duration,
-        proposer: NodeId,
-        writer: NodeId,
-    ) -> bool {
+    fn can_reach_suspect(&self, now: Duration, proposer: NodeId, writer: NodeId) -> bool {
         let heard = Duration::from_millis(REPLICA_HEARD_MS);
         let hears = match self.peers.get(&writer) {
             Some(peer) => {

@@ -140,11 +140,14 @@ impl Fetches {
         left.is_some_and(|it| it.contains_key(&holder))
     }
 
-    /// The round and the start key of the request that a holder has not answered yet.
-    pub(super) fn open_request(&self, shard: ShardId, of: NodeId) -> Option<(u64, &Bytes)> {
-        let pending = self.in_flight.get(&shard)?;
-        let after = pending.left.get(&of)?;
-        (pending.peer == of && pending.holds.is_none()).then_some((pending.round, after))
+    /// Whether a holder has yet to answer the request with this round.
+    fn is_open(&self, shard: ShardId, holder: NodeId, round: u64) -> bool {
+        self.in_flight.get(&shard).is_some_and(|it| {
+            it.peer == holder
+                && it.round == round
+                && it.holds.is_none()
+                && it.left.contains_key(&holder)
+        })
     }
 }
 
@@ -320,10 +323,7 @@ impl Replica {
             .fetches_mut()
             .in_flight
             .insert(shard, pending);
-        match self.may_configure() {
-            true => self.send(step, to, Message::Transfer(Transfer::Fetch(fetch))),
-            false => self.fetch_in_format_1(step, to, fetch),
-        }
+        self.send(step, to, Message::Transfer(Transfer::Fetch(fetch)));
     }
 }
 
@@ -343,22 +343,15 @@ impl Replica {
 
     /// Handles a holder's page. The first request to a holder asks only for the ballots of the votes. If this node lacks the value for one
     /// of those ballots, it requests the page again with the values.
-    pub(super) fn on_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
+    fn on_page(&mut self, step: &mut Step<'_>, from: NodeId, page: Page) {
         let shard = page.shard;
-        let open = self.membership.fetches().open_request(shard, from);
-        if open.is_none_or(|(round, _)| round != page.round)
+        if !self.membership.fetches().is_open(shard, from, page.round)
             || !(self.votes() || self.membership.loss.is_some())
             || !self.is_of_epoch_wanted(step, &page)
         {
             return;
         }
-        // In stored format 1, a holder sends its votes unrequested.
-        let votes = if self.shares_registers(shard, from) {
-            &page.votes[..]
-        } else {
-            &[]
-        };
-        let taken = match self.adopt_votes(step, votes) {
+        let taken = match self.adopt_votes(step, &page.votes) {
             Ok(taken) => taken,
             Err(damage) => return drop(self.handle_damage(step, damage)),
         };
@@ -444,7 +437,7 @@ impl Replica {
     }
 
     /// Pulls a shard from a peer as soon as the limit on concurrent pulls allows.
-    pub(super) fn pull_in_turn(&mut self, step: &mut Step<'_>, from: NodeId, shard: ShardId) {
+    fn pull_in_turn(&mut self, step: &mut Step<'_>, from: NodeId, shard: ShardId) {
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.lags_in(shard, 1, self.batches.caps.lagging_shards);
             self.catch_up(step, from, None);

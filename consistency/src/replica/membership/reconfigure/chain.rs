@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Chain, Change, Configuration, Moves, Proposal, StoreName, deciders};
 use crate::key::NodeId;
@@ -154,8 +153,7 @@ impl Encode for ConfigurationVotes {
 impl Replica {
     /// Handles a request to propose the next version.
     pub(crate) fn on_propose(&mut self, step: &mut Step<'_>, proposal: Proposal) {
-        let fits = proposal.after == self.version() && self.changed(&proposal.change).is_some();
-        if fits && self.may_configure() {
+        if proposal.after == self.version() && self.changed(&proposal.change).is_some() {
             self.membership.deciding.proposal = Some(proposal);
             if self.membership.deciding.attempt.is_none() {
                 self.membership.deciding.hurry();
@@ -189,14 +187,6 @@ impl Replica {
                 given_up,
                 max_rate,
             } => {
-                // A release that does not know stored format 3 would ignore the zones and place the replicas differently, so reject a
-                // topology that introduces zones until every node reads that format.
-                if topology.has_zones()
-                    && !self.topology.has_zones()
-                    && !self.allows(Capability::Zones)
-                {
-                    return None;
-                }
                 let (both, version) = ((&*self.topology, &**topology), self.version() + 1);
                 let moves = next.moves.followed_by(both, given_up, version).ok()?;
                 next.moves = moves.at_rate(*max_rate);
@@ -254,11 +244,6 @@ impl Replica {
             .filter(|it| self.peers.get(it).is_some_and(|it| it.reachable(now)));
         let patience = Duration::from_millis(STAGE_TURN_MS) * before.count() as u32;
         now >= *self.membership.deciding.due_since.get_or_insert(now) + patience
-    }
-
-    /// Whether every node can read stored format 2, which introduced configuration versions.
-    pub(crate) fn may_configure(&self) -> bool {
-        self.membership.configuration.is_some() || self.allows(Capability::Configurations)
     }
 
     /// The deciders that are unreachable or not voting, if the remaining ones are too few to decide the next version.

@@ -24,7 +24,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::gap::Gap;
@@ -108,7 +107,6 @@ impl PartialConfirmation {
         })
     }
 
-    /// Stores the record, which requires stored format 5.
     pub(super) fn store(&self, step: &mut Step<'_>) {
         step.store(Family::Meta, layout::UNCONFIRMED.into(), &self.record);
     }
@@ -152,9 +150,7 @@ impl Replica {
 
     /// Starts or extends partial confirmation, if the startup check has had no result in time.
     pub(crate) fn confirm_partly(&mut self, step: &mut Step<'_>) {
-        if !self.uses_unconfirmed_store(step.now.monotonic)
-            || !self.allows(Capability::PartialConfirmation)
-        {
+        if !self.uses_unconfirmed_store(step.now.monotonic) {
             return;
         }
         let partial = &self.membership.partial;

@@ -35,7 +35,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::clock::{Clock, Hlc};
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::configuration::{Configuration, Placement};
@@ -302,9 +301,7 @@ impl Replica {
                 newest: self.membership.opened_newest,
             };
             step.store(Family::Meta, layout::SURE.to_vec().into(), &sure);
-            if self.allows(Capability::PartialConfirmation) {
-                self.membership.partial.store(step);
-            }
+            self.membership.partial.store(step);
         }
         self.emit_all_dispensable(step);
         self.vote_if_vouched_for(step);

@@ -111,7 +111,7 @@ pub fn outliving(
         records.push((layout::REMEMBERS.into(), 1u64.to_record()));
         let awaits_late_writes = old.get(Family::Meta, layout::LATE)? == Some(AWAITED.to_record());
         if !is_there(layout::LOST)? && !awaits_late_writes {
-            records.extend(last_writes::record(old, node)?);
+            records.push(last_writes::record(old, node)?);
         }
     }
     records.push((layout::LATE.into(), AWAITED.to_record()));
@@ -148,7 +148,7 @@ impl Replica {
     }
 
     /// The eviction fields of a heartbeat: the eviction after which this store was created, the evicted nodes whose entries have reached
-    /// all replicas (`stores/settled.rs`), and the evictions of stored format 1 that the configuration does not record.
+    /// all replicas (`stores/settled.rs`), and the evictions that the configuration does not record yet.
     pub(crate) fn heartbeat_evictions(&self) -> (Vec<Eviction>, Vec<Renewed>) {
         let (evicted, mut renewed) = self.undecided_evictions();
         let own = Renewed {
@@ -180,11 +180,6 @@ impl Replica {
         if node != self.me.node && self.renewed(node) < at {
             self.set_renewed(step, node, at);
         }
-    }
-
-    /// Whether this store replaced an outdated store, and has recovered all surviving entries of its logs.
-    pub(crate) fn began_after_eviction(&self) -> bool {
-        self.votes() && self.renewed(self.me.node) > Hlc::ZERO
     }
 
     /// The latest known eviction of a node's region.

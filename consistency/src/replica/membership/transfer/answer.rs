@@ -19,7 +19,7 @@ use crate::replica::stored::{read_page, read_run};
 
 impl Replica {
     /// Builds the response to a request. `None` if this node cannot respond yet, in which case the requester retries.
-    pub(crate) fn answer_fetch(
+    pub(super) fn answer_fetch(
         &mut self,
         step: &mut Step<'_>,
         from: NodeId,
@@ -146,7 +146,7 @@ impl Replica {
     }
 
     /// This node's positions in the logs that `node` wrote. The position is 0 for a log that `node` has announced, but of which this node
-    /// has no entries. If the two nodes are in one region that still uses the protocol of stored format 1 (`roster.rs`), also returns the
+    /// has no entries. If the two nodes are in one region that has not decided its last roster (`roster.rs`), also returns the
     /// possibly uncommitted entries after the requester's positions `theirs`, because no other request fetches those entries.
     fn logs_of(
         &self,

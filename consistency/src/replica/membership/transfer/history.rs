@@ -9,7 +9,6 @@
 //!
 //! A rebalancing has the *stages* `learning`, `joint` and `moved`. The entries are copied in `moved`, when the new replica already votes and
 //! serves clients. Before that, it requests only the *horizons*, which reveal logs that have disappeared (`logs/history/horizon.rs`).
-//! Below stored format 5, it also copies the entries in `learning`, because another new replica may run a version that waits for them.
 //!
 //! A node that has lost data copies its history in the same way, whether or not a rebalancing is in progress (`lost_history.rs`).
 //!
@@ -24,7 +23,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::capability::Capability;
 use crate::configuration::{Placement, Stage};
 use crate::key::{NodeId, ShardId};
 use crate::limits::{COPY_BYTES_PER_SECOND, HISTORY_PAGE_FACTOR, TRANSFER_AGAIN_MS};
@@ -97,7 +95,6 @@ impl Replica {
     /// Whether the current rebalancing has yet to bring some of a shard's history to this node.
     pub(crate) fn lacks_history(&self, shard: ShardId) -> bool {
         self.keeps_history()
-            && self.allows(Capability::HistoryTransfer)
             && self.has_unfinished_copy(shard)
             && !self.rules.broken(Mutant::HistoryNotMoved)
     }
@@ -109,7 +106,7 @@ impl Replica {
 
     /// Whether the current stage copies the entries of the history, and not only its horizons.
     fn stage_copies_entries(&self) -> bool {
-        self.stage() == Some(Stage::Moved) || !self.allows(Capability::BackgroundHistoryCopy)
+        self.stage() == Some(Stage::Moved)
     }
 
     /// Whether this node lacks a part of a shard's history that the current stage requires.

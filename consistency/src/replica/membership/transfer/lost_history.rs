@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::capability::Capability;
 use crate::key::ShardId;
 use crate::layout;
 use crate::mutants::Mutant;
@@ -51,8 +50,7 @@ impl Replica {
 
     /// Plans to copy the missing history of a shard, unless a rebalancing brings it.
     pub(crate) fn plan_history_recovery(&mut self, step: &mut Step<'_>, shard: ShardId) {
-        let is_due = self.allows(Capability::BackgroundHistoryCopy)
-            && !self.is_arriving(shard)
+        let is_due = !self.is_arriving(shard)
             && !self.missing_history(step.now, shard).is_empty()
             && !self.rules.broken(Mutant::HistoryNotRecovered);
         if is_due && self.membership.lost_histories.0.insert(shard) {

@@ -99,7 +99,7 @@ impl Replica {
     pub(crate) fn gaps(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
         let all = self.configuration().into_iter().flat_map(|it| &it.gaps);
         let decided = all.flat_map(|(node, gaps)| gaps.iter().map(|it| (*node, it)));
-        decided.chain(self.gaps_of_format_1())
+        decided.chain(self.gaps_in_rosters())
     }
 
     /// The time ranges in which this node may have lost writes.

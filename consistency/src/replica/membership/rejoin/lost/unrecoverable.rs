@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::capability::Capability;
 use crate::key::{KeyspaceId, NodeId, ShardId};
 use crate::layout;
 use crate::mutants::Mutant;
@@ -88,15 +87,13 @@ impl Replica {
 
     /// Whether this node may vote again without the votes of a shard, which it then records as unrecoverable.
     ///
-    /// This is not allowed in three cases:
+    /// This is not allowed in two cases:
     ///
     /// - The shard is moving, because its new replicas may already depend on the lost votes.
-    /// - The cluster does not write stored format 3 yet, so an older release could ignore the record that marks the shard as unrecoverable.
     /// - The cluster has only one node, which has nothing to recover.
     pub(super) fn may_recover_without(&self, held: &Shard) -> bool {
         self.is_only_voter(held)
             && held.placement.stage().is_none()
-            && self.allows(Capability::LostKeyspaceRecovery)
             && !self.peers.is_empty()
             && !self.rules.broken(Mutant::LostKeyspaceBlocksNode)
     }

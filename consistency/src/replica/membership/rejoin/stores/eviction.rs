@@ -79,7 +79,7 @@ impl Replica {
             at: self.clock.tick(step.now),
         };
         if self.configuration().is_none() {
-            return self.evict_in_format_1(step, eviction);
+            return self.evict_without_configuration(step, eviction);
         }
         self.propose_change(step, Change::Evict(eviction));
     }

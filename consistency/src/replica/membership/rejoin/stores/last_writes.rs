@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::key::{NodeId, ShardId};
@@ -44,11 +43,7 @@ impl Encode for LastWrites {
 }
 
 /// Builds the record for the new store from an old store that has all of its node's writes.
-pub(super) fn record(old: &dyn Reader, node: NodeId) -> Result<Option<(Bytes, Bytes)>, Damaged> {
-    if read_meta::<u64>(old, layout::FORMAT)?.is_none_or(|it| !Capability::LosslessReturn.is_in(it))
-    {
-        return Ok(None);
-    }
+pub(super) fn record(old: &dyn Reader, node: NodeId) -> Result<(Bytes, Bytes), Damaged> {
     let mut last = LastWrites {
         sequence: read_meta(old, layout::SEQUENCE)?.unwrap_or(0),
         by_shard: BTreeMap::new(),
@@ -61,7 +56,7 @@ pub(super) fn record(old: &dyn Reader, node: NodeId) -> Result<Option<(Bytes, By
             }
         }
     })?;
-    Ok(Some((layout::LAST_WRITES.into(), last.to_record())))
+    Ok((layout::LAST_WRITES.into(), last.to_record()))
 }
 
 impl Replica {

@@ -10,7 +10,7 @@
 //! Each heartbeat lists the sender's settled nodes.
 //!
 //! If all replicas consider a node settled, they have the same entries from its old store, and will not get any others. No smaller set of
-//! replicas is enough, because a replica that is away may have an entry that the others lack. From stored format 5, each replica stores
+//! replicas is enough, because a replica that is away may have an entry that the others lack. Each replica stores
 //! this result. It then survives a restart, after which an absent replica could not confirm the entries again.
 //!
 //! When the node returns with a new store, it writes only after its readmission, which needs a response from every replica that has its
@@ -20,7 +20,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::capability::Capability;
 use crate::clock::Hlc;
 use crate::codec::{Decoded, Decoder, Encode, Encoder};
 use crate::eviction::Renewed;
@@ -124,10 +123,7 @@ impl Replica {
 
     /// Stores the nodes that have become settled everywhere.
     pub(crate) fn remember_settled(&mut self, step: &mut Step<'_>) {
-        if !self.allows(Capability::WritersOnlyConsumers)
-            || !self.votes()
-            || self.rules.broken(Mutant::SettledForgotten)
-        {
+        if !self.votes() || self.rules.broken(Mutant::SettledForgotten) {
             return;
         }
         let (mut nodes, known) = (self.settled_everywhere(), self.remembered_settled());

@@ -1,16 +1,16 @@
-//! Stores, distributes and applies rosters. A *roster* lists a region's replicas that may write, and the ends of the logs
+//! Reads, distributes and applies rosters. A *roster* lists a region's replicas that may write, and the ends of the logs
 //! that are closed. A replica's *term* is the period in which it may write, and a replica without a term is *closed*. A
 //! *neighbour* is another replica in the same region.
 //!
 //! The replicas that hold the same shards in one region form a *replica set*, and share one roster. Every holder of those shards, in any
 //! region, learns the roster from heartbeats, stores it durably, and excludes closed replicas from the region's *closed timestamp*, the
-//! time up to which it has all of the region's writes. A region with one replica of a shard has no roster until that replica loses its
-//! data.
+//! time up to which it has all of the region's writes. A region with one replica of a shard has a roster only if that replica
+//! lost its data before the first configuration.
 //!
-//! Once all nodes can read format 2, each replica set decides a last roster that ends all its logs. After that, the region ends a writer's
-//! logs with a *seal* instead (`membership/seal.rs`).
+//! Each replica set decides a last roster that ends all its logs. After that, the region ends a writer's logs
+//! with a *seal* instead (`membership/seal.rs`).
 //!
-//! `decrees.rs` decides the rosters. `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the
+//! `decrees.rs` decides the last roster. `docs/internals/decisions/0013-how-a-dead-nodes-origins-are-closed.md` gives the
 //! reasons.
 
 use std::collections::BTreeMap;
@@ -44,8 +44,6 @@ pub(crate) struct RosterState {
     pub(crate) proposal: Option<RosterProposal>,
     /// A roster to accept once this node has the entries up to its ends.
     pub(crate) waits: Option<DeferredAccept>,
-    /// Whether a replica rejects this node's entries, which means that its term has ended or is about to end.
-    pub(crate) refused: bool,
     /// The earliest time for the next proposal.
     pub(crate) pause_until: Duration,
 }
@@ -59,7 +57,6 @@ impl RosterState {
             accepted_at: (Duration::ZERO, Hlc::ZERO),
             proposal: None,
             waits: None,
-            refused: false,
             pause_until: Duration::ZERO,
         }
     }
@@ -194,12 +191,19 @@ impl Replica {
         (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
     }
 
-    /// Whether this node accepts a neighbour's entries of a term. `Some(false)` if the term has ended, and `None` if it is not known yet.
-    pub(crate) fn roster_takes(&self, shard: ShardId, node: NodeId, term: Version) -> Option<bool> {
-        let kept = self.neighbours_of(shard)?;
-        let refused = kept.acceptor.refuses(node, term);
-        let takes = kept.acceptor.takes(node, term, &kept.known);
-        (takes || refused || kept.known.has_ended(node, term)).then_some(takes)
+    /// Whether the roster lets this node log a neighbour's entries of a term. If so, records the term of the log.
+    pub(crate) fn accepts_by_roster(
+        &mut self,
+        shard: ShardId,
+        origin: Origin,
+        term: Version,
+    ) -> bool {
+        let kept = self.neighbours_of(shard);
+        let takes = kept.is_some_and(|it| it.acceptor.takes(origin.node, term, &it.known));
+        if let Some(held) = self.shards.get_mut(&shard).filter(|_| takes && term > 0) {
+            held.logs.entry(origin).or_default().term = term;
+        }
+        takes
     }
 
     /// Whether this node has promised to reject the entries of a log.
@@ -229,7 +233,7 @@ impl Replica {
     }
 
     /// The time ranges in which, according to rosters, a region's only replica may have lost writes.
-    pub(crate) fn gaps_of_format_1(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
+    pub(crate) fn gaps_in_rosters(&self) -> impl Iterator<Item = (NodeId, &Gap)> {
         let kept = self.membership.rosters.kept.iter();
         kept.flat_map(|(set, kept)| {
             kept.known
@@ -364,7 +368,6 @@ impl Replica {
         kept.changed_at = self.sessions.newest_ping();
         kept.acceptor.learn(roster);
         (kept.proposal, kept.waits) = (None, None);
-        kept.refused &= roster.term(me) == before.term(me);
         let key = layout::roster_of(set);
         step.store(Family::Meta, key, roster.as_ref());
         if set.has(me) {

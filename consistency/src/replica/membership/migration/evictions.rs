@@ -1,6 +1,8 @@
 //! Evictions in a cluster that has no *configuration* (the versioned cluster metadata) yet. An operator *evicts* a region that is down, so
 //! that tombstone collection continues without it. Nodes report evictions in heartbeats until a configuration version includes them.
 //!
+//! The first version needs the votes of all configuration voters, so an evicted region must return and replace its stores before it.
+//!
 //! A node is *evicted* if an operator has evicted its region, and its store dates from before that eviction. An eviction is *undecided*
 //! until a configuration version includes it.
 //!
@@ -28,7 +30,7 @@ pub(crate) struct ReportedEvictions {
 }
 
 impl Replica {
-    pub(crate) fn evict_in_format_1(&mut self, step: &mut Step<'_>, eviction: Eviction) {
+    pub(crate) fn evict_without_configuration(&mut self, step: &mut Step<'_>, eviction: Eviction) {
         self.learn_eviction(step, eviction);
         self.send_heartbeats_now(step);
     }

@@ -1,14 +1,12 @@
-//! Decides the next roster with Paxos among the replicas of one region. A *decree* is a message of this protocol.
+//! Decides the last roster with Paxos among the replicas of one region. A *decree* is a message of this protocol.
 //!
 //! A *roster* lists the replicas that may write, and the ends of the logs that are closed. A replica's *term* is the period in which it may
-//! write. To *close* a replica is to end its term and its logs. A *neighbour* is another replica in the same region.
+//! write. The last roster ends all terms and all logs. Safety rests on three rules:
 //!
-//! A replica proposes to close a neighbour that it suspects to be dead. Other replicas promise only if they cannot hear
-//! that neighbour either, so one bad link does not close a replica. Suspicion affects only liveness. Safety rests on
-//! two rules:
-//!
-//! - A majority rejects the neighbour's entries before the proposer computes the ends of its logs.
+//! - A majority rejects all further entries before the proposer computes the ends of the logs.
 //! - A replica accepts a roster only when it has the entries up to those ends.
+//! - A roster that a replica has accepted may be chosen, so the proposer finishes it first. In a store of format 1, such a roster can
+//!   close one replica or give it a new term. The last roster is then the version after it.
 //!
 //! `rosters.rs` applies the chosen roster.
 
@@ -24,29 +22,15 @@ use crate::roster::{Acceptor, Decree, Ends, ReplicaSet, Roster, Tail, Version, l
 use crate::version::{Ballot, Origin, Seq};
 
 use super::rosters::RosterState;
+use crate::replica::Replica;
 use crate::replica::step::Step;
 use crate::replica::stored::read_run;
-use crate::replica::{Replica, Standing};
-
-/// The change that a proposer wants in the next roster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RosterChange {
-    /// End another replica's logs.
-    Close(NodeId),
-    /// End the proposer's own term, if it is still open, and start a new one.
-    Begin,
-    /// End the logs of all replicas permanently.
-    Last,
-    /// Finish an interrupted proposal whose roster was already accepted.
-    Recover,
-}
 
 /// A proposal in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct RosterProposal {
     ballot: Ballot,
     since: Duration,
-    want: RosterChange,
     /// The replicas that have promised, each with the roster that it had accepted.
     promised: BTreeMap<NodeId, Option<(Ballot, Arc<Roster>)>>,
     /// For each log to be ended, the furthest position that any replica in `promised` has.
@@ -67,11 +51,11 @@ pub(crate) struct DeferredAccept {
 }
 
 impl Replica {
-    /// Proposes the next roster for each of this node's replica sets in which a change is due.
+    /// Proposes the last roster for each of this node's replica sets that lacks it.
     pub(crate) fn propose_rosters(&mut self, step: &mut Step<'_>) {
         for set in self.own_sets() {
-            if let Some(want) = self.due(step.now.monotonic, &set) {
-                self.propose_roster(step, &set, want);
+            if self.is_roster_due(step.now.monotonic, &set) {
+                self.propose_roster(step, &set);
             }
         }
     }
@@ -89,51 +73,17 @@ impl Replica {
             .collect()
     }
 
-    /// The roster change that this node should propose now, if any.
-    fn due(&self, now: Duration, set: &ReplicaSet) -> Option<RosterChange> {
-        let kept = self.membership.rosters.kept.get(set)?;
-        let attempt = Duration::from_millis(SEAL_ATTEMPT_MS);
-        let busy = kept
-            .proposal
-            .as_ref()
-            .is_some_and(|p| now < p.since + attempt);
-        if busy || now < kept.pause_until || kept.known.is_last() {
-            return None;
-        }
-        let me = self.me.node;
-        let gone = |node: &NodeId| *node != me && self.is_gone(now, *node);
-        // Normally the first live replica proposes. The others wait, and then find nothing left to do.
-        let before = set.nodes.iter().take_while(|node| **node != me);
-        let turn_of = before.filter(|node| !gone(node)).count() as u32;
-        let patience = Duration::from_millis(SEAL_TURN_MS) * turn_of;
-        if kept.acceptor.unresolved().is_some() {
-            let since = kept.accepted_at.0;
-            return (now >= since + attempt + patience).then_some(RosterChange::Recover);
-        }
-        if self.may_configure() {
-            return Some(RosterChange::Last);
-        }
-        // A new term is needed if the roster has closed this node, or if this node's own acceptor still rejects its entries
-        // after a failed proposal.
-        let refused = |term| kept.acceptor.refuses(me, term);
-        let closed = kept.known.term(me).is_none_or(refused);
-        if kept.refused || closed {
-            // After a restart, wait until peers have confirmed that the store has lost no data. Before that, a new term would put the
-            // uncommitted entries into a new log.
-            let is_in_doubt = matches!(self.membership.standing, Standing::Asking { .. })
-                && now < self.membership.held_back.until;
-            return (!is_in_doubt).then_some(RosterChange::Begin);
-        }
-        let late = now.saturating_sub(patience);
-        let gone = |node: &&NodeId| gone(node) && self.is_gone(late, **node);
-        let closable = |node: &&NodeId| kept.known.may_close(**node);
-        set.nodes
-            .iter()
-            .find(|node| gone(node) && closable(node))
-            .map(|node| RosterChange::Close(*node))
+    /// Whether a set lacks its last roster, and this node knows of no attempt that can still decide a roster.
+    fn is_roster_due(&self, now: Duration, set: &ReplicaSet) -> bool {
+        let is_recent = |since| now < since + Duration::from_millis(SEAL_ATTEMPT_MS);
+        self.membership.rosters.kept.get(set).is_some_and(|kept| {
+            let is_busy = kept.proposal.as_ref().is_some_and(|it| is_recent(it.since))
+                || (kept.acceptor.unresolved().is_some() && is_recent(kept.accepted_at.0));
+            !is_busy && now >= kept.pause_until && !kept.known.is_last()
+        })
     }
 
-    fn propose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet, want: RosterChange) {
+    fn propose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet) {
         let ballot = self.fresh_ballot(step);
         let me = self.me.node;
         let Some(kept) = self.membership.rosters.kept.get_mut(set) else {
@@ -142,43 +92,18 @@ impl Replica {
         kept.proposal = Some(RosterProposal {
             ballot,
             since: step.now.monotonic,
-            want,
             promised: BTreeMap::new(),
             held: Ends::new(),
             roster: None,
             has_sent_accept: false,
             accepted: BTreeSet::new(),
         });
-        // The proposer promises last, because a promise makes a replica reject the suspected node's entries. No replica then rejects those
-        // entries while the other replicas can still hear that node.
+        // The proposer promises last, because a promise stops a replica's writes until the roster is chosen.
+        let known = kept.known.clone();
         for node in set.nodes.iter().filter(|node| **node != me) {
-            self.send_roster_prepare(step, set, *node);
+            let known = known.clone();
+            self.send(step, *node, Message::Roster(Decree::Last { ballot, known }));
         }
-    }
-
-    fn send_roster_prepare(&mut self, step: &mut Step<'_>, set: &ReplicaSet, to: NodeId) {
-        let me = self.me.node;
-        let Some(kept) = self.membership.rosters.kept.get(set) else {
-            return;
-        };
-        let Some(proposal) = &kept.proposal else {
-            return;
-        };
-        let (ballot, known) = (proposal.ballot, kept.known.clone());
-        let closing = match proposal.want {
-            RosterChange::Close(node) => Some(node),
-            RosterChange::Begin => known.term(me).map(|_| me),
-            RosterChange::Last | RosterChange::Recover => None,
-        };
-        let prepare = match proposal.want {
-            RosterChange::Last => Decree::Last { ballot, known },
-            _ => Decree::Prepare {
-                ballot,
-                known,
-                closing,
-            },
-        };
-        self.send(step, to, Message::Roster(prepare));
     }
 
     /// Handles a roster message from another replica in this region.
@@ -187,19 +112,9 @@ impl Replica {
             return;
         }
         match decree {
-            Decree::Prepare {
-                ballot,
-                known,
-                closing,
-            } => {
-                self.learn_roster(step, &known);
-                if !closing.is_some_and(|it| self.can_reach_suspect(step.now.monotonic, from, it)) {
-                    self.on_roster_prepare(step, from, ballot, &known, closing.as_slice());
-                }
-            }
             Decree::Last { ballot, known } => {
                 self.learn_roster(step, &known);
-                self.on_roster_prepare(step, from, ballot, &known, &known.set().nodes);
+                self.on_roster_prepare(step, from, ballot, &known);
             }
             Decree::Promised {
                 ballot,
@@ -227,13 +142,7 @@ impl Replica {
             }
             Decree::Lacks { held } => self.on_lacks(step, from, &held),
             Decree::Tails { tails } => self.on_tails(step, tails),
-            Decree::Fenced { shard, term } => {
-                let own = self.roster_term(shard);
-                let set = self.own_set(shard).filter(|_| own <= term).cloned();
-                if let Some(kept) = set.and_then(|it| self.membership.rosters.kept.get_mut(&it)) {
-                    kept.refused = true;
-                }
-            }
+            Decree::Fenced { .. } => {}
         }
     }
 
@@ -251,7 +160,6 @@ impl Replica {
         from: NodeId,
         ballot: Ballot,
         proposed: &Roster,
-        closing: &[NodeId],
     ) {
         let set = proposed.set();
         if !self.votes() {
@@ -262,8 +170,7 @@ impl Replica {
         };
         let known = kept.known.clone();
         let version = proposed.version() + 1;
-        let fenced = closing.iter().copied();
-        let accepted = match kept.acceptor.prepare(ballot, version, fenced, &known) {
+        let accepted = match kept.acceptor.prepare(ballot, version, &known) {
             Ok(accepted) => accepted,
             Err(nack) => {
                 self.refuse_roster(step, from, ballot, nack.promised, known);
@@ -271,7 +178,7 @@ impl Replica {
             }
         };
         self.store_acceptor(step, &set);
-        let held = self.open_logs(&set, closing);
+        let held = self.open_logs(&set);
         let promised = Decree::Promised {
             ballot,
             accepted,
@@ -297,8 +204,8 @@ impl Replica {
         Some(self.membership.rosters.kept.get(&set)?.acceptor.clone())
     }
 
-    /// Makes this node's own acceptor durably reject the entries of its current term. The node then proposes a roster that ends its earlier
-    /// logs and lets it start new ones.
+    /// Makes this node's own acceptor durably reject the entries of its current term. The node writes again after the last roster has
+    /// ended its earlier logs.
     pub(crate) fn fence_own_logs(&mut self, step: &mut Step<'_>) {
         let me = self.me.node;
         for set in self.own_sets() {
@@ -346,15 +253,15 @@ impl Replica {
         self.send(step, to, Message::Roster(refused));
     }
 
-    /// The position up to which this node has stored each log of the writers in `of`. Omits the logs that have ended.
-    pub(crate) fn open_logs(&self, set: &ReplicaSet, of: &[NodeId]) -> Ends {
+    /// The position up to which this node has stored each log of a set's writers. Omits the logs that have ended.
+    fn open_logs(&self, set: &ReplicaSet) -> Ends {
         let mut held = Ends::new();
         for shard in self.shards_of(set) {
             let Some(here) = self.shards.get(&shard) else {
                 continue;
             };
             let open = |(origin, _): &(&Origin, _)| {
-                of.contains(&origin.node) && !here.ends.contains_key(*origin)
+                set.has(origin.node) && !here.ends.contains_key(*origin)
             };
             let logs = here.logs.iter().filter(open);
             let logs = logs.filter(|(_, log)| log.logged > 0);
@@ -380,80 +287,33 @@ impl Replica {
         };
         proposal.promised.insert(from, accepted);
         proposal.held = longest(std::mem::take(&mut proposal.held).into_iter().chain(held));
-        let closing = match proposal.want {
-            RosterChange::Close(node) => Some(node),
-            RosterChange::Begin | RosterChange::Last | RosterChange::Recover => None,
-        };
-        let promised = proposal.promised.keys();
-        let counted = promised.filter(|node| Some(**node) != closing).count();
-        let needed = majority(set.nodes.len());
-        if counted >= needed {
+        let (promised, needed) = (&proposal.promised, majority(set.nodes.len()));
+        if promised.len() >= needed {
             self.choose_roster(step, &set);
-        } else if counted + 1 == needed && !proposal.promised.contains_key(&me) {
-            self.send_roster_prepare(step, &set, me);
+        } else if promised.len() + 1 == needed && !promised.contains_key(&me) {
+            let known = kept.known.clone();
+            self.send(step, me, Message::Roster(Decree::Last { ballot, known }));
         }
     }
 
-    /// Selects the roster after a majority has promised: the newest accepted roster if there is one, otherwise the proposer's own.
+    /// Selects the roster after a majority has promised: the newest accepted roster if there is one, otherwise the last roster.
     fn choose_roster(&mut self, step: &mut Step<'_>, set: &ReplicaSet) {
-        let Some(kept) = self.membership.rosters.kept.get(set) else {
+        let Some(kept) = self.membership.rosters.kept.get_mut(set) else {
             return;
         };
-        let Some(proposal) = &kept.proposal else {
+        let Some(proposal) = &mut kept.proposal else {
             return;
         };
         // Include the roster that this node has accepted, even if this node has not promised. Otherwise that roster might never be decided.
         let accepted = proposal.promised.values().flatten();
         let accepted = accepted.chain(&kept.acceptor.accepted);
-        let newest = accepted.max_by_key(|(ballot, _)| *ballot);
-        let roster = match newest {
-            Some((_, roster)) => Some(roster.clone()),
-            None => self.wanted(set, &kept.known, proposal).map(Arc::new),
-        };
-        if let Some(kept) = self.membership.rosters.kept.get_mut(set) {
-            match (&mut kept.proposal, roster) {
-                (Some(proposal), Some(roster)) => proposal.roster = Some(roster),
-                (proposal, _) => *proposal = None,
-            }
-        }
+        proposal.roster = Some(match accepted.max_by_key(|(ballot, _)| *ballot) {
+            Some((_, roster)) => roster.clone(),
+            None => Arc::new(kept.known.last(&proposal.held)),
+        });
         // Store the peers' store sequences (their counts of writes), so that this node notices if a peer later loses its promise.
         self.store_all_seen(step);
         self.send_roster_accept(step, set);
-    }
-
-    /// The roster that the proposer wants, or `None` if that change is not possible.
-    fn wanted(
-        &self,
-        set: &ReplicaSet,
-        known: &Roster,
-        proposal: &RosterProposal,
-    ) -> Option<Roster> {
-        let me = self.me.node;
-        let of = match proposal.want {
-            RosterChange::Recover => return None,
-            RosterChange::Last => return Some(known.last(&proposal.held)),
-            RosterChange::Begin => me,
-            RosterChange::Close(node) => node,
-        };
-        let same = |((_, origin), _): &(&(ShardId, Origin), &Seq)| origin.node == of;
-        let held = proposal.held.iter().filter(same);
-        let mut ends: Ends = held.map(|(log, end)| (*log, *end)).collect();
-        if proposal.want != RosterChange::Begin {
-            return known.may_close(of).then(|| known.closing(of, ends));
-        }
-        // When this node starts a new term, it also lists its logs that no other replica has. It may have reported entries in those logs,
-        // and peers would keep waiting for them.
-        for log in self.open_logs(set, &[me]).into_keys() {
-            ends.entry(log).or_insert(0);
-        }
-        let mut opening = known.opening(me, ends);
-        if self.began_after_eviction() {
-            // This node replaced its store after an operator evicted its region. The rosters were carried over to the new store, but the
-            // entries that only this region had were not. Sessions would wait for those entries forever, so shorten the log ends to the
-            // positions that this node has.
-            opening = opening.shortened(me, |shard, origin| self.held_to(shard, origin));
-        }
-        Some(opening)
     }
 
     /// The logs in which this replica has not reached the roster's end position, each with the local position.
