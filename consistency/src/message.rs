@@ -226,7 +226,7 @@ pub struct Heartbeat {
     pub more: bool,
     /// Whether the sender's version of Hansa supports the field `more`.
     pub takes_more: bool,
-    /// The sender's cluster time, in milliseconds since 1970. Versions before 0.4.0 send their wall clock, or `None`.
+    /// The sender's cluster time, in milliseconds since 1970. Without it, the heartbeat is not a reading of the sender's clocks.
     pub clock_ms: Option<u64>,
     /// The agreed time, as far as the sender knows: the latest cluster time that a majority of regions has reached. It is in
     /// milliseconds since 1970, or 0 if unknown.

@@ -12,7 +12,7 @@ pub struct ClockReport {
     pub wall_ms: u64,
     /// Whether the sender's cluster time is established, as opposed to being a guess after startup.
     pub is_established: bool,
-    /// The jump of the wall clocks that the sender has not adopted yet. Always `None` from versions before 0.5.0.
+    /// The jump of the wall clocks that the sender has not adopted yet.
     pub jump: Option<JumpSchedule>,
 }
 

@@ -56,9 +56,10 @@ pub struct Envelope {
     pub configuration: u64,
     /// The sender's clock.
     pub hlc: Hlc,
-    /// The sender's wall clock. Only heartbeats have it, and only from version 0.4.0 on.
+    /// The sender's wall clock. Only heartbeats have it.
     pub clocks: Option<ClockReport>,
-    /// In a heartbeat, whether the sender marks weak writes in session contexts, which it does from stored format 5 on.
+    /// In a heartbeat, whether the sender marks weak writes in session contexts. A node of version 0.5.0 that has started with an
+    /// empty disk does not, until it learns the stored format of the cluster.
     pub marks_weak_writes: bool,
     /// The other nodes in the receiver's region to which the receiver must relay the message.
     pub also: Vec<Receiver>,

@@ -204,7 +204,7 @@ impl Time {
         if millis(trip) <= JUMP {
             self.readings.record(peer, Reading::new(sent, trip, now));
         }
-        if let Some(schedule) = sent.report.and_then(|it| it.jump) {
+        if let Some(schedule) = sent.report.jump {
             self.merge_schedule(schedule, now);
         }
         self.survey = None;
@@ -358,19 +358,13 @@ impl Time {
         let ceiling = |value: fn(&Reading) -> Option<Offset>| {
             self.readings.majority_ceiling(now, None, value)
         };
-        fn settled(reading: &Reading) -> Option<Bounds> {
-            (reading.is_established != Some(false)).then_some(reading.time)
-        }
-        let others = ceiling(|it| Some(settled(it)?.least))
-            .zip(ceiling(|it| Some(settled(it)?.most)))
+        let reached = |it: &Reading| Some(it.established()?.least);
+        let others = ceiling(reached)
+            .zip(ceiling(|it| Some(it.established()?.most)))
             .map(|(least, most)| Bounds { least, most });
         let own = self.is_established().then_some(self.time);
-        // A node of an older version may have issued timestamps from a wrong clock, so it cannot win a tie by much.
-        let is_near = |time: &Offset| *time <= self.time + JUMP;
-        let latest = self.readings.majority_ceiling(now, own, |it| {
-            (it.reached()).filter(|time| it.is_established.is_some() || is_near(time))
-        });
-        if let Some(reached) = self.readings.majority_floor(now, own, Reading::reached) {
+        let latest = self.readings.majority_ceiling(now, own, reached);
+        if let Some(reached) = self.readings.majority_floor(now, own, reached) {
             self.agree(reached, now);
         }
         Survey {

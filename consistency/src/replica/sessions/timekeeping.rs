@@ -54,21 +54,20 @@ impl Replica {
 
     fn record_peer_time(&mut self, envelope: &Envelope, now: Now) {
         if let Message::Heartbeat(heartbeat) = &envelope.message
+            && let Some((clock_ms, report)) = heartbeat.clock_ms.zip(envelope.clocks)
             && envelope.cluster == self.topology.cluster
             && let Some(peer) = self.peers.get_mut(&envelope.from)
         {
-            let report = (envelope.start, heartbeat.ping);
-            let is_outdated = report <= peer.newest_clock_report;
-            peer.newest_clock_report = report.max(peer.newest_clock_report);
+            let number = (envelope.start, heartbeat.ping);
+            let is_outdated = number <= peer.newest_clock_report;
+            peer.newest_clock_report = number.max(peer.newest_clock_report);
             let trip = (heartbeat.echo)
                 .and_then(|it| peer.trip_of(it, now.monotonic))
                 .unwrap_or_else(|| self.time.assumed_trip(now));
-            // Older releases do not report their clock in heartbeats, so use the message's timestamp.
             let sent = HeartbeatTime {
-                clock_ms: heartbeat.clock_ms.unwrap_or(envelope.hlc.ms()),
+                clock_ms,
                 agreed_ms: heartbeat.agreed_ms,
-                hlc_ms: envelope.hlc.ms(),
-                report: envelope.clocks,
+                report,
             };
             // The echo of an outdated heartbeat is often forgotten, so `trip` can be far too short. The delay would then look like a
             // clock that was set back.

@@ -121,21 +121,6 @@ impl Model {
         time.confirm(calendar_ms as u64, now);
     }
 
-    /// Delivers a heartbeat of version 0.3.0, whose agreed time and hybrid clock have these errors.
-    pub(super) fn receive_from_0_3(&mut self, from: u16, to: usize, agreed: i64, hlc: i64) {
-        let [agreed_ms, hlc_ms] = [agreed, hlc].map(|it| (WALL_MS + self.elapsed_ms + it) as u64);
-        let sent = HeartbeatTime {
-            clock_ms: agreed_ms,
-            agreed_ms,
-            hlc_ms,
-            report: None,
-        };
-        let now = self.now(to);
-        let time = self.machines[to].time.as_mut().expect("a running node");
-        time.record_peer_time(NodeId(from), sent, Duration::ZERO, now);
-        time.step(now);
-    }
-
     pub(super) fn run(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.skip(1000 - DELAY_MS as i64);
@@ -175,8 +160,7 @@ impl Model {
         Some(HeartbeatTime {
             clock_ms: time.cluster_ms(now),
             agreed_ms: time.agreed_ms(now),
-            hlc_ms: issued.ms(),
-            report: Some(time.clock_report(now)),
+            report: time.clock_report(now),
         })
     }
 

@@ -16,14 +16,11 @@ use crate::topology::Topology;
 /// The times in a received heartbeat, in milliseconds since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct HeartbeatTime {
-    /// The sender's cluster time. Versions before 0.4.0 send their wall clock, unless it was set back.
+    /// The sender's cluster time.
     pub(crate) clock_ms: u64,
     /// The agreed time, or 0 if the sender does not know it.
     pub(crate) agreed_ms: u64,
-    /// The sender's hybrid clock.
-    pub(crate) hlc_ms: u64,
-    /// `None` from versions before 0.4.0.
-    pub(crate) report: Option<ClockReport>,
+    pub(crate) report: ClockReport,
 }
 
 /// The lower and upper bound of a clock.
@@ -60,10 +57,8 @@ impl Bounds {
 pub(super) struct Reading {
     pub(super) time: Bounds,
     pub(super) wall: Bounds,
-    /// Whether `time` is established. `None` if the peer's version does not report that.
-    pub(super) is_established: Option<bool>,
-    /// The lower bound of the peer's hybrid clock.
-    issued: Offset,
+    /// Whether `time` is established.
+    pub(super) is_established: bool,
     /// When the last heartbeat arrived.
     at: Duration,
 }
@@ -76,26 +71,17 @@ impl Reading {
             let most = least.saturating_add(millis(trip) + 1);
             Bounds { least, most }
         };
-        let time_ms = match sent.report {
-            Some(_) => sent.clock_ms,
-            None => sent.clock_ms.max(sent.hlc_ms),
-        };
         Reading {
-            time: bounds(time_ms),
-            issued: bounds(sent.hlc_ms).least,
-            wall: bounds(sent.report.map_or(sent.clock_ms, |it| it.wall_ms)),
-            is_established: sent.report.map(|it| it.is_established),
+            time: bounds(sent.clock_ms),
+            wall: bounds(sent.report.wall_ms),
+            is_established: sent.report.is_established,
             at: now,
         }
     }
 
-    /// The time that the peer has reached together with other nodes. Versions before 0.4.0 report a clock that they do not necessarily
-    /// use, and in a cluster that is in the future their timestamps run ahead of the agreed time. So their hybrid clock counts.
-    pub(super) fn reached(&self) -> Option<Offset> {
-        match self.is_established {
-            Some(is_established) => is_established.then_some(self.time.least),
-            None => Some(self.issued),
-        }
+    /// The peer's cluster time, unless it is only a guess.
+    pub(super) fn established(&self) -> Option<Bounds> {
+        self.is_established.then_some(self.time)
     }
 }
 
@@ -154,8 +140,9 @@ impl Readings {
     /// The latest established time among the recent readings.
     pub(super) fn latest_established(&self, now: Duration) -> Option<Bounds> {
         let recent = self.peers.keys().filter_map(|node| self.recent(*node, now));
-        let established = recent.filter(|it| it.is_established == Some(true));
-        established.map(|it| it.time).max_by_key(|it| it.least)
+        recent
+            .filter_map(Reading::established)
+            .max_by_key(|it| it.least)
     }
 
     /// The highest value that a majority of regions reaches, each with a majority of its nodes. `own` is this node's value, if it counts.

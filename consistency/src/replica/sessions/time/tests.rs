@@ -304,31 +304,6 @@ fn a_node_that_wrote_with_a_fast_clock_falls_back_when_two_wall_clocks_agree() {
 }
 
 #[test]
-fn an_upgraded_node_follows_the_timestamps_of_older_nodes_in_the_future() {
-    let mut model = Model::new(&[1, 1, 1], 0);
-    model.all().for_each(|node| model.stop(node));
-    model.start(0);
-    // The second node stops after a while, to be upgraded.
-    for second in 0..300 {
-        model.run(1);
-        for peer in if second < 10 { 1..3 } else { 2..3 } {
-            model.receive_from_0_3(peer, 0, DAY - HOUR - 100 * second, DAY);
-        }
-        let behind = DAY - model.cluster_time(0);
-        assert!((0..=APART_MAX).contains(&behind), "{second}: {behind}");
-    }
-}
-
-#[test]
-fn one_older_node_with_timestamps_far_ahead_is_not_followed() {
-    let mut model = Model::new(&[1, 1, 1], 0);
-    (1..3).for_each(|node| model.stop(node));
-    model.run(3);
-    model.receive_from_0_3(1, 0, 0, DAY);
-    assert_times(&model, 0, 0);
-}
-
-#[test]
 fn status_reports_whether_the_clocks_of_a_majority_are_known() {
     let hears_majority = |model: &Model, node| model.node(node).status().hears_majority;
     assert!(hears_majority(&Model::new(&[1], 0), 0));
