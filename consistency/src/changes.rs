@@ -80,14 +80,11 @@ use crate::version::{Ballot, Stamp};
 
 pub use cursor::{Cursor, CursorError};
 pub use ends::Ends;
-#[doc(hidden)]
 pub use gather::next_end;
 pub use gather::{join, meet};
-#[doc(hidden)]
 pub use replay::transactions::{TransactionCount, TransactionCounter};
 pub use replay::{LoggedChange, RowState};
 pub use tail::{CachedPages, Tail};
-#[doc(hidden)]
 pub use unsent::{has_history_until, read_unsent};
 
 /// The kind of a change.
@@ -129,7 +126,6 @@ pub struct RowChange {
 
 impl RowChange {
     /// Converts the answer to a read of a register into a change. Returns `None` if the register was never written.
-    #[doc(hidden)]
     pub fn from_read(row: &Row, answer: Answer, resolved: &Resolved) -> Option<RowChange> {
         let Answer::Read {
             found,
@@ -182,7 +178,6 @@ impl Filter {
 
     /// Converts a filter on a prefix of partition keys into a filter on the same prefix of the names of *endpoint rows*
     /// (`key/endpoint.rs`). Streams report no other internal rows.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_endpoint_rows(&self) -> Filter {
         Filter {
@@ -192,7 +187,6 @@ impl Filter {
     }
 
     /// Whether the filter comes from [`Filter::for_endpoint_rows`].
-    #[doc(hidden)]
     pub fn selects_endpoint_rows(&self) -> bool {
         self.prefix.starts_with(ENDPOINT_KEY_PREFIX)
     }
@@ -239,7 +233,6 @@ impl Page {
     ///
     /// An expired put becomes a [`Kind::End`], as in a new read of its entry. It is dropped instead if the page also reports its expiry, or
     /// has a later state of the same counter or element. The changes that report an expiry at its time are never altered.
-    #[doc(hidden)]
     pub fn expire(&mut self, now: Hlc) {
         let is_expired = |it: &RowChange| {
             let has_value = matches!(it.kind, Kind::Put | Kind::Row);

@@ -84,11 +84,9 @@ pub const FORMAT_3: u8 = 3;
 pub const FORMAT_4: u8 = 4;
 
 /// The stored format that version 0.4.0 introduces.
-#[doc(hidden)]
 pub const FORMAT_5: u8 = 5;
 
 /// The stored format that version 0.5.0 introduces.
-#[doc(hidden)]
 pub const FORMAT_6: u8 = 6;
 
 /// The stored format that version 0.6.0 introduces.

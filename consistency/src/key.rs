@@ -259,7 +259,6 @@ impl std::fmt::Debug for Row {
 
 impl ShardId {
     /// The prefix of the storage keys of a keyspace's index entries. It follows all shards, because a keyspace has fewer shards.
-    #[doc(hidden)]
     pub fn index_entries(keyspace: KeyspaceId) -> ShardId {
         ShardId {
             keyspace,
@@ -292,14 +291,12 @@ impl ShardId {
     }
 
     /// A storage key that is above this shard's [internal rows](Row::internal), and below all of its other rows.
-    #[doc(hidden)]
     pub fn internal_rows_end(self) -> Bytes {
         [&self.prefix()[..], &[END[0], END[1] + 1]].concat().into()
     }
 }
 
 /// Whether a storage key in the column family of rows belongs to an index entry instead of a row.
-#[doc(hidden)]
 pub fn is_index_entry(key: &[u8]) -> bool {
     key.get(2..HEAD) == Some(&[0xff, 0xff])
 }

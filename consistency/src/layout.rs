@@ -124,8 +124,6 @@ pub(crate) const UNCHECKED: &[u8] = b"unchecked/";
 pub const LOGS: &[u8] = b"logs/";
 /// The key of the start and end of the *conflict log*, which keeps the values that lost to concurrent writes.
 pub const CONFLICT_LOG: &[u8] = b"extent";
-#[doc(hidden)]
-pub use CONFLICT_LOG as LEDGER;
 /// The key prefix of conflicts.
 const CONFLICT: &[u8] = b"c";
 /// The number of consecutive shards whose log positions share one record per origin. Every write changes a position, and a small record
@@ -280,7 +278,6 @@ pub fn slot(row: &Row, part: u8) -> Bytes {
 }
 
 /// Whether a slot key belongs to a page of request IDs.
-#[doc(hidden)]
 pub fn is_request_id_page(key: &[u8]) -> bool {
     key.last().is_some_and(|part| *part >= FIRST_PAGE)
 }

@@ -209,10 +209,6 @@ pub const HISTORY_LEAST_MS: u64 = 5000;
 /// The least size assumed for a history entry whose actual size is unknown after a restart, in bytes.
 pub const HISTORY_ENTRY_BYTES: u64 = 256;
 
-/// Unused, and kept because it was released. Change streams report the expiries of any number of rows.
-#[doc(hidden)]
-pub const ENDS_MAX: usize = 1_000_000;
-
 /// The lag of the *stable timestamp* beyond which a change stream names the nodes that hold it back, in milliseconds. The stable
 /// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
 pub const STABLE_LATE_MS: u64 = 3 * HEARTBEAT_IDLE_MS;
@@ -248,10 +244,6 @@ pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
 
 /// The number of shards that one step checks for log truncation.
 pub const LOGS_LOOKED_AT: usize = 256;
-
-/// Kept only for compatibility with programs that were written against version 0.1.0.
-#[deprecated(note = "nodes do not use this constant")]
-pub const AGREED_MS: u64 = 10_000;
 
 /// The minimum time for which a tombstone is kept, in milliseconds. It must outlast anything in flight that could bring the row back: a
 /// restore into the same cluster, a retried request or a page of copied rows.
@@ -320,8 +312,6 @@ pub(crate) const SPREAD_SCAN_SHARDS: usize = 64;
 
 /// How long a peer may take to send a page of rows before the next page is requested from other peers, in milliseconds.
 pub const TRANSFER_ROWS_MS: u64 = 10_000;
-#[doc(hidden)]
-pub use TRANSFER_ROWS_MS as SNAPSHOT_PAGE_MS;
 
 /// The maximum number of slots that one step deletes. A node that has lost data deletes its slots before it copies the votes of its
 /// peers.
@@ -398,13 +388,9 @@ pub const COPY_MADE_UP_MS: u64 = 500;
 
 /// The maximum number of shards whose state a node requests from other replicas at once.
 pub const TRANSFER_SHARDS_MAX: usize = 64;
-#[doc(hidden)]
-pub use TRANSFER_SHARDS_MAX as HANDOVERS_PER_PEER_MAX;
 
 /// The size in bytes at which a page of votes takes no further records.
 pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
-#[doc(hidden)]
-pub use TRANSFER_PAGE_BYTES as HANDOVER_BYTES_MAX;
 
 /// A page of change history is this many times as large as a page of votes, and proportionally fewer pages are in flight. The store seeks
 /// in all of its tables for each page and reads up to 64 KiB beyond the page's end, so small pages multiply the sender's reads.
@@ -416,14 +402,10 @@ pub const TRANSFER_AGAIN_MS: u64 = 2000;
 /// The retry interval for a page of votes after a data loss, in milliseconds. All votes are copied then, so the
 /// interval must cover the pages in flight on a slow link. [`TRANSFER_AGAIN_MS`] applies instead once a later heartbeat has been echoed.
 pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
-#[doc(hidden)]
-pub use LOST_VOTES_AGAIN_MS as HANDOVER_AGAIN_MS;
 
 /// The retry interval for a page of votes while a node that lost data is still fetching the log entries that it wrote before the loss,
 /// in milliseconds.
 pub const OWN_LOGS_AGAIN_MS: u64 = 500;
-#[doc(hidden)]
-pub use OWN_LOGS_AGAIN_MS as HANDOVER_PAUSE_MS;
 
 /// If a shard transfer cannot copy the votes on a row, the node runs a Paxos round for that row instead. This is the maximum number of such
 /// rounds in progress.
@@ -617,8 +599,6 @@ pub const REGIONS_MAX: usize = 16;
 /// The interval at which a node checks the seals of its region, in milliseconds. It is a fraction of `REPLICA_GONE_MS` and
 /// `SEAL_ATTEMPT_MS`.
 pub const SEAL_LOOK_MS: u64 = 100;
-#[doc(hidden)]
-pub use SEAL_LOOK_MS as ROSTER_LOOK_MS;
 
 /// How long the link to a replica in the same region must be down before the replica is presumed dead, in milliseconds.
 /// It is longer than a reconnect takes.
@@ -633,14 +613,10 @@ pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 /// The replicas of a region take turns to propose a seal or roster, so that usually only one of them proposes. Each replica waits this
 /// much longer than the preceding replica, in milliseconds.
 pub const SEAL_TURN_MS: u64 = 200;
-#[doc(hidden)]
-pub use SEAL_TURN_MS as ROSTER_TURN_MS;
 
 /// The time after which an undecided seal is proposed again, in milliseconds. Entries that arrived in the meantime are
 /// kept.
 pub const SEAL_ATTEMPT_MS: u64 = 500;
-#[doc(hidden)]
-pub use SEAL_ATTEMPT_MS as ROSTER_ATTEMPT_MS;
 
 /// The maximum number of shards in one attempt to seal a writer's logs. The attempt's messages list all of them.
 pub const SEAL_SHARDS_MAX: usize = 2048;
@@ -740,12 +716,3 @@ pub const DAMAGED_ROWS_MS: u64 = 1000;
 /// The maximum number of symbols in one sketch, which can find about 190,000 differing items. Decoding them takes at
 /// most 40 MB, even if they are damaged. With more differences, it is cheaper to send whole shards.
 pub const SKETCH_SYMBOLS_MAX: u32 = 1 << 18;
-
-// The names that some of these constants had in version 0.1.0.
-#[doc(hidden)]
-pub use {
-    CLOSED_TIMESTAMPS_STORE_MS as SAFE_TIMES_STORE_MS, CONFLICT_LOG_AGE_MS as LEDGER_AGE_MS,
-    CONFLICT_LOG_BYTES_MAX as LEDGER_BYTES_MAX,
-    CONFLICT_LOG_DROPPED_AT_ONCE as LEDGER_DROPPED_AT_ONCE, RECOVERY_AFTER_MS as SETTLE_AFTER_MS,
-    RECOVERY_ROWS_PER_TICK as SETTLE_ROWS_PER_TICK,
-};

@@ -132,7 +132,6 @@ pub trait Reader {
     /// replies must wait for pending writes in that range, as if it had read them.
     ///
     /// The default implementation reads the range.
-    #[doc(hidden)]
     fn depend_on(&self, family: Family, from: &[u8], to: &[u8]) {
         let mut from = Bytes::copy_from_slice(from);
         while from[..] < *to {
@@ -151,7 +150,6 @@ pub trait Reader {
 
 /// A scan that the core is about to make: a key range, and limits on how much of the range is read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ScanRange {
     /// The family that holds the records.
     pub family: Family,
@@ -195,7 +193,6 @@ impl ScanRange {
 
 /// The result of [`Prefetcher::scan`].
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Prefetched {
     /// The records are not in memory yet. None was visited.
     Missing,

@@ -93,13 +93,11 @@ impl Entry {
 
     /// Whether the entry only extends the expiry of a version that another entry has written. A strong touch is logged like any other
     /// chosen value instead.
-    #[doc(hidden)]
     pub fn is_touch(&self) -> bool {
         self.extension[..] == TOUCH
     }
 
     /// The IDs of all requests that created the entry.
-    #[doc(hidden)]
     pub fn request_ids(&self) -> impl Iterator<Item = RequestId> + '_ {
         let listed = self.extension.strip_prefix(&SHARED).unwrap_or_default();
         let (sessions, _) = listed.as_chunks::<8>();
@@ -114,7 +112,6 @@ impl Entry {
 
     /// The timestamp that a change would have in an entry of its own. Each put of a shared entry has its own, unless the entry was
     /// appended again after a seal, which gives all of them one new timestamp.
-    #[doc(hidden)]
     pub fn hlc_of(&self, change: &Change) -> Hlc {
         let written = |it: &Change| it.state.stamp().map(|stamp| stamp.hlc);
         let has_own = self.extension.starts_with(&SHARED)
@@ -124,7 +121,6 @@ impl Entry {
 
     /// The timestamp of the first change. A closed timestamp must stay below it until the entry is applied, because tombstone collection
     /// and restores assume that every version up to a closed timestamp has arrived.
-    #[doc(hidden)]
     pub fn first_hlc(&self) -> Hlc {
         self.changes.first().map_or(self.hlc, |it| self.hlc_of(it))
     }
@@ -193,7 +189,6 @@ impl Record {
     }
 
     /// The bytes by which repair compares a row. They differ from [`Record::compared`] only under a mutant.
-    #[doc(hidden)]
     pub fn compared_under(&self, rules: Rules) -> Option<[u8; 16]> {
         #[cfg(feature = "mutants")]
         if rules.broken(Mutant::RepairIgnoresExpiry) {

@@ -116,14 +116,12 @@ use crate::topology::Topology;
 use crate::version::{Ballot, Origin};
 
 pub use crate::limits::batches::BatchSizes;
-#[doc(hidden)]
 pub use dispatch::inspection;
 pub(crate) use logs::history::{LogPosition, history_begin};
 pub use logs::truncation::Retention;
 pub use maintenance::repair::{PairProgress, RepairProgress};
 pub use membership::reconfigure::moving::MoveStatus;
 use membership::reconfigure::{configured, moving};
-#[doc(hidden)]
 pub use membership::rejoin::lost::discard::{Discard, only_voter_shards};
 pub use membership::rejoin::lost::obstacle::Obstacle;
 use membership::rejoin::start;

@@ -181,19 +181,16 @@ impl Context {
     }
 
     /// The end of the newest gap against which the session has been checked, if its token records that.
-    #[doc(hidden)]
     pub fn loss_mark(&self) -> Option<Hlc> {
         self.loss_mark
     }
 
     /// Sets the loss mark, and returns the previous mark.
-    #[doc(hidden)]
     pub fn set_loss_mark(&mut self, mark: Option<Hlc>) -> Option<Hlc> {
         std::mem::replace(&mut self.loss_mark, mark)
     }
 
     /// The weak mark, or zero.
-    #[doc(hidden)]
     pub fn weak_until(&self) -> Hlc {
         self.weak
     }
@@ -208,7 +205,6 @@ impl Context {
     }
 
     /// Returns a copy without the times of the regions that `is_kept` rejects.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_regions(&self, is_kept: impl Fn(RegionId) -> bool) -> Context {
         let times = self.map_times(|region, hlc| if is_kept(region) { hlc } else { Hlc::ZERO });
@@ -221,7 +217,6 @@ impl Context {
     }
 
     /// Continues a session with the token of a reply to one of its requests. Unlike a merge, this adopts the reply's loss mark.
-    #[doc(hidden)]
     pub fn advance(&mut self, reply: &Context) {
         self.join(reply);
         self.loss_mark = reply.loss_mark.or(self.loss_mark);

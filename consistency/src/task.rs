@@ -7,12 +7,10 @@ use bytes::Bytes;
 ///
 /// Two equal tasks do the same work, so it is enough to run one of them.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub struct BackgroundTask(pub(crate) TaskKind);
 
 impl BackgroundTask {
     /// The kind of work, for logs and tests.
-    #[doc(hidden)]
     pub fn name(&self) -> &'static str {
         match self.0 {
             TaskKind::Collect => "collect_task",
@@ -25,7 +23,6 @@ impl BackgroundTask {
 
     /// Whether the work can add more than a few bytes to the store. The caller may drop such a task while its disk is full, because the
     /// replica's periodic maintenance schedules the task again.
-    #[doc(hidden)]
     pub fn adds_data(&self) -> bool {
         self.0 == TaskKind::Index { may_backfill: true }
     }

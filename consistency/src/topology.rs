@@ -176,7 +176,6 @@ impl Topology {
     }
 
     /// The keyspaces that are not purged, in order, without the system keyspace.
-    #[doc(hidden)]
     pub fn unpurged_keyspaces(&self) -> impl Iterator<Item = KeyspaceId> + '_ {
         let all = (0..).map(KeyspaceId).zip(&self.keyspaces);
         all.filter(|(_, it)| !it.regions.is_empty())

@@ -62,8 +62,6 @@ mod siblings;
 mod touch;
 
 pub use causal_history::CausalHistory;
-#[doc(hidden)]
-pub use causal_history::CausalHistory as Lineage;
 pub use counter::Counter;
 pub use distinct::Distinct;
 use expiring::AddExpiries;

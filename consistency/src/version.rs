@@ -125,7 +125,6 @@ impl Stamp {
 
     /// Extracts the strong version and the timestamp from bytes that start with a stamp's [encoding](Stamp::ordered_bytes), such as a
     /// register's etag. Returns `None` for the empty etag of a row that was never written.
-    #[doc(hidden)]
     pub fn version_and_time(ordered: &[u8]) -> Option<(u32, Hlc)> {
         let strong_version = u32::from_be_bytes(*ordered.first_chunk()?);
         let hlc = u64::from_be_bytes(*ordered.get(4..)?.first_chunk()?);
@@ -133,7 +132,6 @@ impl Stamp {
     }
 
     /// Decodes bytes that start with a stamp's [encoding](Stamp::ordered_bytes). Returns `None` unless a quorum has chosen the write.
-    #[doc(hidden)]
     pub fn of_chosen(ordered: &[u8]) -> Option<Stamp> {
         let bytes: &[u8; STAMP_BYTES] = ordered.first_chunk()?;
         let (strong_version, hlc) = Stamp::version_and_time(bytes)?;

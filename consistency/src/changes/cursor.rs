@@ -77,7 +77,6 @@ impl Cursor {
 
     /// Like [`Cursor::now`], for a stream that has `waited` for its first stable timestamp. The cursor precedes the writes that were made
     /// during the wait, but not the start of the store's history.
-    #[doc(hidden)]
     pub fn before_wait(resolved: &Resolved, now: Now, waited: Duration) -> Cursor {
         // The stable timestamp can be much older than the request, for example after a restart during a region's outage.
         let start_ms = now
@@ -120,7 +119,6 @@ impl Cursor {
     /// Limits the cursor to the replica's resolved timestamps, so that the entries beyond them are reported again. Otherwise, a lagging
     /// replica could report an old version as current after the reader has received a newer version. The newer version would never be
     /// reported again.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(&self, resolved: &Resolved) -> Cursor {
         let mut cursor = self.clone();
@@ -206,7 +204,6 @@ impl Cursor {
     }
 
     /// The keyspace that an encoded cursor names. Only [`Cursor::decode`] checks that the cursor is valid.
-    #[doc(hidden)]
     pub fn keyspace_of(cursor: &[u8]) -> Option<KeyspaceId> {
         match *cursor {
             [VERSION, high, low, ..] => Some(KeyspaceId(u16::from_be_bytes([high, low]))),
@@ -215,7 +212,6 @@ impl Cursor {
     }
 
     /// The newest timestamp in an encoded cursor. Only [`Cursor::decode`] checks that the cursor is valid.
-    #[doc(hidden)]
     pub fn time_of(cursor: &[u8]) -> Option<Hlc> {
         match *cursor {
             [VERSION, _, _, length, ref rest @ ..] => {

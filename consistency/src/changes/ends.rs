@@ -98,7 +98,6 @@ impl Ends {
     ///
     /// # Errors
     /// [`ChangesError::Damaged`] if a row is damaged.
-    #[doc(hidden)]
     pub fn find_window(
         store: &dyn Reader,
         resolved: &Resolved,
@@ -150,7 +149,6 @@ impl Ends {
 
     /// Updates the index with the keyspace's next page of changes, and moves the position of the window to the end of that page. Also drops
     /// the rows that expired so long ago that they may have been garbage-collected.
-    #[doc(hidden)]
     pub fn follow_page(&mut self, page: &Page, resolved: &Resolved) {
         let position = page.cursor.times.newest();
         self.apply(&page.changes, position, resolved.forgotten);
@@ -168,13 +166,11 @@ impl Ends {
     }
 
     /// Whether the resolved timestamps have passed three quarters of the time from the last scan to the horizon, and no renewal has begun.
-    #[doc(hidden)]
     pub fn is_renewal_due(&self, resolved: &Resolved) -> bool {
         self.is_renewal_due_at(resolved.times.newest())
     }
 
     /// Whether the resolved timestamps have reached the horizon. A renewal is then due or has begun.
-    #[doc(hidden)]
     pub fn is_exhausted(&self, resolved: &Resolved) -> bool {
         self.horizon <= resolved.times.newest()
     }
@@ -187,14 +183,12 @@ impl Ends {
     }
 
     /// Starts to collect the changes that a new scan may miss. The caller must then pass a new window to [`Ends::finish_renewal`].
-    #[doc(hidden)]
     pub fn begin_renewal(&mut self) {
         self.renewal = Some(Box::new(Ends::empty(self.position, self.bytes_max)));
     }
 
     /// Replaces the index with `scanned` and the changes since the renewal began. The scan must have started after that beginning. Does
     /// nothing if this index has not begun a renewal.
-    #[doc(hidden)]
     pub fn finish_renewal(&mut self, scanned: Ends) {
         let Some(changed) = self.renewal.take() else {
             return;
@@ -272,7 +266,6 @@ impl Ends {
 
     /// Whether a read from a cursor toward `resolved` can use this index. The index must have the next expiries of all versions that the
     /// reader has received. The cursor must be [within](Cursor::within) `resolved`.
-    #[doc(hidden)]
     pub fn serves(&self, cursor: &Cursor, resolved: &Resolved) -> bool {
         let since = cursor.times.newest();
         let stays_at_horizon = since == self.horizon && resolved.times.newest() <= since;

@@ -54,7 +54,6 @@ pub fn meet(all: &[&Context], writes: impl Fn(RegionId) -> bool) -> Context {
 
 /// The timestamps up to which all nodes read next: the latest that any of them has reached. A writer that one of them has left behind keeps
 /// that node's timestamp, so that the others do not read beyond it in vain.
-#[doc(hidden)]
 pub fn next_end(from: &Context, reached: &[&Context]) -> Context {
     let mut until = from.clone();
     reached.iter().for_each(|it| until.join(it));

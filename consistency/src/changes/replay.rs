@@ -32,7 +32,6 @@ const HAS_TRANSACTION: u8 = 2;
 
 /// The change of one row in a log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct LoggedChange {
     /// The row that changed.
     pub row: RowParts,
@@ -45,7 +44,6 @@ pub struct LoggedChange {
     /// tombstone of the row was collected.
     pub forgotten: Hlc,
     /// The tag, if the entry published a transaction's write.
-    #[doc(hidden)]
     pub transaction: Option<TransactionTag>,
 }
 

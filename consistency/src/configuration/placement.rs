@@ -140,7 +140,6 @@ impl Placement {
     }
 
     /// Like [`Placement::of`], but a regional keyspace has only the voters in the region of `node`.
-    #[doc(hidden)]
     pub fn seen_by(node: NodeId, topology: &Topology, moves: &Moves, shard: ShardId) -> Placement {
         let mut placement = Placement::of(topology, moves, shard);
         if topology.is_regional(shard.keyspace) {

@@ -14,13 +14,11 @@ pub(crate) const KEY_PREFIX: &[u8] = b"\0\x01\0\xffendpoint/";
 
 impl Row {
     /// Builds the key of an endpoint row.
-    #[doc(hidden)]
     pub fn of_endpoint(shard: ShardId, name: &[u8]) -> Row {
         Row::internal(shard, &[NAME_PREFIX, name].concat())
     }
 
     /// Whether this is an endpoint row.
-    #[doc(hidden)]
     pub fn is_of_endpoint(&self) -> bool {
         self.0
             .get(HEAD..)
@@ -28,7 +26,6 @@ impl Row {
     }
 
     /// The name that was passed to [`Row::of_endpoint`], or `None` for any other row.
-    #[doc(hidden)]
     pub fn endpoint_name(&self) -> Option<Bytes> {
         let (_, name, _) = self.split().filter(|_| self.is_of_endpoint())?;
         Some(unescape(name).slice(NAME_PREFIX.len()..))

@@ -11,7 +11,6 @@ use super::{Row, ShardId, escape, escape_open, partition_prefix, prefix_end};
 
 /// The direction of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum Order {
     /// From the lowest key to the highest.
     #[default]
@@ -64,7 +63,6 @@ pub type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
 /// The storage keys from a start (inclusive) to an end (exclusive). The start is never above the end.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct KeyRange {
     start: Bytes,
     end: Bytes,

@@ -14,7 +14,6 @@ use super::caps::Caps;
 ///
 /// `Retention` has the sizes of heartbeats, and of pages of rows and votes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct BatchSizes {
     /// Records that one step deletes from shards that have moved to other nodes.
     pub shard_deletion_records: usize,
@@ -67,64 +66,44 @@ pub struct BatchSizes {
     /// stored in pages.
     pub request_ids_per_page: usize,
     /// Rows that one step of an index's backfill reads, or entries that one step of its sweep checks.
-    #[doc(hidden)]
     pub index_rows: usize,
     /// Bytes of the removal markers of all indexes.
-    #[doc(hidden)]
     pub index_marker_bytes: usize,
     /// Rows or index entries that an index query or a scan visits in one step.
-    #[doc(hidden)]
     pub listed_rows: usize,
     /// Consecutive deleted or expired rows from which a replica remembers their range, so that scans skip it.
-    #[doc(hidden)]
     pub dead_run_rows: usize,
     /// Bytes of those ranges. Strong scans have separate ranges, with the same limit.
-    #[doc(hidden)]
     pub dead_run_bytes: usize,
     /// Strong reads that one strong scan runs concurrently.
-    #[doc(hidden)]
     pub range_reads: usize,
     /// Bytes of rows after which a page of a scan or of an index query ends.
-    #[doc(hidden)]
     pub listed_bytes: usize,
     /// Bytes of rows after which a step of an index's backfill or sweep ends.
-    #[doc(hidden)]
     pub index_bytes: usize,
     /// Entries without a row after which a read of an index ends.
-    #[doc(hidden)]
     pub absent_rows: usize,
     /// Rows with unfinished writes that a voter reports for one strong scan. A voter with more such rows abstains.
-    #[doc(hidden)]
     pub reported_rows: usize,
     /// Bytes of the keys of the reported rows.
-    #[doc(hidden)]
     pub reported_bytes: usize,
     /// Slot records that a restarted voter reads for one strong scan. A voter with more records in the range abstains.
-    #[doc(hidden)]
     pub range_slots: usize,
     /// Bytes of the slot records that a restarted voter reads for one strong scan.
-    #[doc(hidden)]
     pub range_slot_bytes: usize,
     /// Tombstone collections that a replica leads at once.
-    #[doc(hidden)]
     pub collection_rounds: usize,
     /// Bytes of accepted deletions that the leader of a collection sends at once to a voter that has missed them.
-    #[doc(hidden)]
     pub resent_vote_bytes: usize,
     /// Rows for which a node remembers when it last forwarded a batch, and when it last agreed to a collection.
-    #[doc(hidden)]
     pub row_times: usize,
     /// Conflicts that one step drops when the conflict log exceeds its size or age limit.
-    #[doc(hidden)]
     pub dropped_conflicts: usize,
     /// Bytes of the conflicts that one step checks (see `swept_conflicts`).
-    #[doc(hidden)]
     pub swept_conflict_bytes: usize,
     /// Bytes that a change stream loads from one log at a time.
-    #[doc(hidden)]
     pub stream_read_bytes: usize,
-    /// The caps on queues and tables, for tests. They are not part of the compatibility promise.
-    #[doc(hidden)]
+    /// The caps on queues and tables, for tests.
     pub caps: Caps,
 }
 

@@ -8,13 +8,12 @@
 
 use crate::limits;
 
-/// The adjustable caps. Only tests change them, and they are not part of the compatibility promise.
+/// The adjustable caps. Only tests change them.
 ///
 /// Every cap must be at least 1, and at most its default unless its description says otherwise. A cap in bytes always allows one item.
 ///
 /// `owners`, `reserved_ballots`, `spread_queue` and `damaged_rows` also limit the bytes of keys (`key/map.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Caps {
     /// Requests in progress. Further requests are rejected as overloaded.
     pub open_requests: usize,

@@ -19,7 +19,6 @@
 //! | `PINGS_KEPT`, `CLOCK_SAMPLES_MAX`, `REPAIR_LAG_MAX` | A low value would make healthy peers look silent or behind. |
 //! | `STALL_MAX`, `RECOVERY_MAX` | They specify availability, and no replica reads them. |
 //! | `REQUEST_ID_LINK_BYTES_MIN`, `REQUEST_IDS_PER_PAGE`, `RIVALS_AT_ONCE` | They belong to links and transaction coordinators, which are outside the replica. |
-//! | `ENDS_MAX` | It is unused, and kept because it was released. |
 //! | `GROUP_MEMBERS_MAX`, `GROUP_ROWS_MAX`, `GROUP_BYTES_MAX` | They end a group of transactions outside the replica. `tests/integration/contended/sale.rs` exceeds each of them. |
 //! | `GROUP_READ_BYTES_MAX` | It ends a group whose values a node charges to its memory budget. `node/src/grpc/tests/transactions.rs` exceeds it. |
 //! | `PAGE_ROWS_MAX`, `PINS_MAX`, `REPLACED_MAX`, `RECORD_ATTEMPTS_MAX`, `EPOCHS_MAX`, `EARLIER_RESTORES_MAX`, `DISCARDED_AT_ONCE` | They belong to the link of edge sites, which is outside the replica. |

@@ -31,7 +31,6 @@ use crate::register::strong_value::request_ids::{Remembered, RequestIds, TableCa
 
 /// A table of request IDs that was taken out of a message.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct DetachedRequestIds {
     row: Row,
     table: RequestIds,
@@ -40,7 +39,6 @@ pub struct DetachedRequestIds {
 impl DetachedRequestIds {
     /// Takes the request IDs out of the strong value in a message. Returns `None`, and leaves the message unchanged, if the message
     /// has no such value or the value has only a few request IDs.
-    #[doc(hidden)]
     pub fn detach(message: &mut Message) -> Option<DetachedRequestIds> {
         let (row, value) = strong_value_of(message)?;
         (value.request_ids().len() > REQUEST_IDS_PER_PAGE).then(|| DetachedRequestIds {
@@ -57,7 +55,6 @@ impl DetachedRequestIds {
 
 /// The sender's state for one connection.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RequestIdEncoder {
     sent: TableCache,
     generation_bytes: usize,
@@ -95,7 +92,6 @@ impl RequestIdEncoder {
 
 /// The receiver's state for one connection.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct RequestIdDecoder {
     received: TableCache,
 }
@@ -106,7 +102,6 @@ impl RequestIdDecoder {
     /// # Errors
     /// [`DecodeError`] if the difference is malformed, or does not fit the message or the earlier differences. The caller must then
     /// drop the message and close the connection.
-    #[doc(hidden)]
     pub fn attach(&mut self, message: &mut Message, difference: &Bytes) -> Decoded<()> {
         let what = "difference of request IDs";
         let malformed = || DecodeError::Malformed { what };

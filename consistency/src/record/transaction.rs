@@ -51,7 +51,6 @@ const TRANSACTION_INDEX: u16 = u16::MAX;
 
 impl TransactionNumber {
     /// The number, which breaks ties between the stamps of two transactions.
-    #[doc(hidden)]
     pub fn get(self) -> u64 {
         self.0
     }
@@ -123,7 +122,6 @@ impl TransactionTag {
 
 impl Entry {
     /// The transaction that published this entry.
-    #[doc(hidden)]
     pub fn transaction(&self) -> Option<TransactionTag> {
         let at = size_of::<u64>();
         let is_tagged = self.extension.len() > at && !self.extension.starts_with(&SHARED);

@@ -68,7 +68,6 @@ pub(crate) const NO_ETAG: Bytes = Bytes::from_static(&[0]);
 impl Expect {
     /// An expectation that no row meets. A write with it changes nothing, but is recorded under its request ID like any other write, and
     /// returns the outcome of an earlier write with that ID.
-    #[doc(hidden)]
     pub fn never() -> Expect {
         Expect::Etag(NO_ETAG)
     }

@@ -138,7 +138,6 @@ impl Base {
     }
 
     /// Absorbs the eventual states that the proposers sent with these batches.
-    #[doc(hidden)]
     pub fn absorb_batches(&mut self, batches: &[Batch], rules: Rules) {
         let told = batches.iter().filter_map(|batch| batch.eventual.as_ref());
         for eventual in told.filter(|_| !rules.broken(Mutant::CombinedWithoutView)) {
@@ -148,7 +147,6 @@ impl Base {
 
     /// Applies batches in order. Returns the value to propose under the attempt's ballot, and the outcomes of all
     /// operations, which are valid once the value is chosen.
-    #[doc(hidden)]
     pub fn apply_batches(
         mut self,
         batches: &[Batch],

@@ -47,7 +47,6 @@ use crate::version::{Ballot, Origin};
 pub use operation::Expect;
 
 /// The number of a *single-use* request ID, whose session is never used again. A row evicts such IDs after ten minutes.
-#[doc(hidden)]
 pub const SINGLE_USE_SEQ: u32 = u32::MAX;
 
 /// Added to the encoded strong version if locks follow the other fields, which requires stored format 4.
@@ -110,7 +109,6 @@ const REGIONAL_MARK: usize = 0xa5 << (usize::BITS - 8);
 
 impl Place {
     /// Marks the row as belonging to a regional keyspace, if `is_regional` is true.
-    #[doc(hidden)]
     #[must_use]
     pub fn regional_if(mut self, is_regional: bool) -> Place {
         if is_regional {
@@ -153,12 +151,6 @@ impl StrongValue {
             strong_version: self.strong_version.min(COLLECTED_VERSION_MAX).max(state),
             issued: self.dedup_watermark.max(issued.unwrap_or(Hlc::ZERO)),
         }
-    }
-
-    /// The name of [`Self::watermark`] in version 0.1.0.
-    #[doc(hidden)]
-    pub fn floor(&self, promised: Ballot) -> Watermark {
-        self.watermark(promised)
     }
 
     /// Merges eventual state into the value. This is the only way in which eventual writes become visible to strong

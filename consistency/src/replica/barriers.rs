@@ -105,7 +105,6 @@ fn is_planned(request: &Request) -> bool {
 
 impl Replica {
     /// Lets the replica find the unique indexes of each configuration. Call this directly after [`Replica::open`].
-    #[doc(hidden)]
     pub fn read_catalogs_with(&mut self, reader: CatalogReader) {
         self.barriers.read_catalog = Some(reader);
         self.raise_barriers();
@@ -155,7 +154,6 @@ impl Replica {
     }
 
     /// This replica's progress in the barrier of a keyspace. `None` unless the keyspace is `strong_only` here.
-    #[doc(hidden)]
     pub fn barrier_report(&self, keyspace: KeyspaceId) -> Option<BarrierReport> {
         self.barriers.strong_only.get(&keyspace)?;
         let mut missing = BTreeSet::new();

@@ -26,7 +26,6 @@
 //! | `inspection.rs` | Access to private state, for the integration tests |
 
 mod index_queries;
-#[doc(hidden)]
 pub mod inspection;
 mod links;
 mod prefetch;
@@ -67,7 +66,6 @@ impl Replica {
     }
 
     /// Handles one event. Appends the effects in the order in which the caller must execute them.
-    #[doc(hidden)]
     pub fn handle(
         &mut self,
         now: Now,

@@ -348,7 +348,6 @@ impl Replica {
     }
 
     /// The state of each index on this node.
-    #[doc(hidden)]
     pub fn index_progress(&self) -> Vec<IndexProgress> {
         // The driver calls this often, so count each keyspace's shards only once.
         let mut counts = BTreeMap::new();

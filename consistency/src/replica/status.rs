@@ -118,7 +118,6 @@ impl Status {
 
 impl Replica {
     /// The newest timestamp that this node's clock has issued or adopted.
-    #[doc(hidden)]
     pub fn newest_timestamp(&self) -> Hlc {
         self.clock.last()
     }

@@ -148,7 +148,6 @@ impl Replica {
     ///
     /// # Errors
     /// [`Damaged`] if a record is damaged.
-    #[doc(hidden)]
     pub fn audit_summaries(
         &self,
         now: Now,

@@ -68,7 +68,6 @@ impl NodeTimes {
 
 impl Context {
     /// Whether some nodes have a time that differs from their region's value.
-    #[doc(hidden)]
     pub fn lists_nodes(&self) -> bool {
         self.nodes.0.is_some()
     }
@@ -98,14 +97,12 @@ impl Context {
     }
 
     /// The time of one node. It is at most the value of the node's region.
-    #[doc(hidden)]
     pub fn of_node(&self, region: RegionId, node: NodeId) -> Hlc {
         let node = Some(node);
         self.time_of(Writer { region, node })
     }
 
     /// The time that all nodes of a region have reached.
-    #[doc(hidden)]
     pub fn lowest(&self, region: RegionId) -> Hlc {
         let listed = self.listed(region).map(|it| it.1);
         listed.fold(self.floor(region), Hlc::min)
@@ -119,7 +116,6 @@ impl Context {
     }
 
     /// Whether every node has at least the time that it has in `other`.
-    #[doc(hidden)]
     pub fn covers(&self, other: &Context) -> bool {
         other.iter().all(|it| self.covers_in(it.0, other))
     }
@@ -147,7 +143,6 @@ impl Context {
 
     /// Returns a context in which the time of each node is `of` its region and its times in `self` and `other`. It keeps the stage of
     /// `self`, and no other part.
-    #[doc(hidden)]
     #[must_use]
     pub fn combined(&self, other: &Context, of: impl Fn(RegionId, Hlc, Hlc) -> Hlc) -> Context {
         let mut combined = Context::new();

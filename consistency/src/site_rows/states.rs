@@ -241,7 +241,6 @@ fn copied_counter(
 
 impl State {
     /// The totals of the increments and decrements that were made at this site. Zero for other types.
-    #[doc(hidden)]
     pub fn own_totals(&self) -> (u64, u64) {
         self.own_totals_as_of(self)
     }

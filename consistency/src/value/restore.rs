@@ -89,7 +89,6 @@ impl Restorer {
 
     /// Like [`Restorer::copy`], but a counter keeps the totals of edge sites under their own actors, with their resets. A site uploads its
     /// totals, so they would otherwise count twice, or again after a delete. `state` may therefore be a deleted counter with such totals.
-    #[doc(hidden)]
     pub fn restored(self, state: &State) -> State {
         let counter = match state {
             State::Counter(counter) if state.has_site_totals() => counter,
@@ -217,14 +216,12 @@ impl State {
     }
 
     /// Whether this is a counter to which an edge site has uploaded totals, even if they were deleted since.
-    #[doc(hidden)]
     pub fn has_site_totals(&self) -> bool {
         matches!(self, State::Counter(counter) if counter.actors().into_iter().any(is_site))
     }
 
     /// For a deleted or expired counter, the deleted counter that remains without its expiring updates. Its writers continue from their
     /// old totals, so it must outlive the value. `None` if there is no such record.
-    #[doc(hidden)]
     pub fn deleted_totals(&self) -> Option<State> {
         match self {
             State::Counter(counter) if counter.has_reset() && !counter.is_permanent() => {

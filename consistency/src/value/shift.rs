@@ -9,13 +9,11 @@ use crate::clock::Hlc;
 impl State {
     /// The Unix time in milliseconds of the latest write that the state records, or 0 if it records none. A node rejects a state for
     /// which this time is in the future.
-    #[doc(hidden)]
     pub fn written_ms(&self) -> u64 {
         self.written_at().ms()
     }
 
     /// Moves every timestamp and expiry time back by `shift_ms`.
-    #[doc(hidden)]
     #[must_use]
     pub fn shifted_back(mut self, shift_ms: u64) -> State {
         let shift = shift_ms.saturating_mul(Hlc::from_ms(1).0);

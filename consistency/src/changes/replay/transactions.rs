@@ -13,7 +13,6 @@ use crate::transaction::TransactionTag;
 
 /// The transactions in the changes of one keyspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct TransactionCount {
     /// The start of the latest transaction.
     pub last_started: Option<Hlc>,

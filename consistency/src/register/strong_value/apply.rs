@@ -28,7 +28,6 @@ impl StrongValue {
     /// A batch that already took effect, identified by its proposer and number, is not applied again. It gets its
     /// recorded outcomes, and its reads see the current state. A batch below the proposer's oldest unfinished batch is
     /// not applied either: it comes from a delayed message, and no client is waiting for it.
-    #[doc(hidden)]
     pub fn apply_batch(&mut self, batch: &Batch, first: u16, place: Place) -> Vec<Outcome> {
         let operations = &batch.operations;
         if let Some(known) = self.groups.get(&batch.proposer) {

@@ -108,7 +108,6 @@ fn is_superseded(intent: &Intent, state: Option<&State>) -> bool {
 
 impl StrongValue {
     /// The intents of the transactions that have locked the row and have not finished.
-    #[doc(hidden)]
     pub fn intents(&self) -> &[Intent] {
         &self.locks.intents
     }

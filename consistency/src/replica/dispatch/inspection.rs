@@ -1,5 +1,5 @@
 //! Access to a replica's private state, for the simulator and the tests in `tests/integration/replication/`. A node never calls these
-//! functions, and the compatibility promise does not cover them.
+//! functions.
 //!
 //! Add a function only if a test cannot use [`Replica::status`], events or effects instead.
 
@@ -42,7 +42,6 @@ pub const RANGE_SLOTS_MAX: usize = crate::limits::indexes::RANGE_SLOTS_MAX;
 
 /// A summary of one shard's state in memory.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ShardSummary {
     /// The last stored position of each log.
     pub logged: BTreeMap<Origin, Seq>,

@@ -45,7 +45,6 @@ const RANGE_RECORDS_FIRST: usize = 128;
 
 impl Replica {
     /// Requests the records that this node reads to serve a request.
-    #[doc(hidden)]
     pub fn predict_request(&self, now: Now, request: &Request, reads: &mut dyn Prefetcher) {
         let now = self.predicted_time(now.monotonic);
         let is_query = matches!(request.command, Command::QueryIndex(_));
@@ -98,7 +97,6 @@ impl Replica {
     }
 
     /// Requests the records that this node reads to handle a message.
-    #[doc(hidden)]
     pub fn predict_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
         let now = self.predicted_time(now.monotonic);
         match message {
@@ -223,7 +221,6 @@ impl Replica {
     }
 
     /// Requests the records that a background task reads.
-    #[doc(hidden)]
     pub fn predict_task(&self, now: Now, task: &BackgroundTask, reads: &mut dyn Prefetcher) {
         let now = self.predicted_time(now.monotonic);
         match &task.0 {

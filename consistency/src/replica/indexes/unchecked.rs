@@ -84,7 +84,6 @@ impl Replica {
     }
 
     /// The number of queued rows in each keyspace that has any.
-    #[doc(hidden)]
     pub fn unchecked_rows(&self) -> BTreeMap<KeyspaceId, u64> {
         let queues = self.indexes.unchecked.0.iter();
         queues.map(|(id, it)| (*id, it.end - it.start)).collect()

@@ -28,11 +28,10 @@ use crate::replica::internal_events::InternalEvent;
 use crate::replica::shard::{LogState, Shard};
 use crate::replica::step::Step;
 
-/// Limits on the data that a replica retains. Entries that are not applied yet are always kept.
+/// Limits on the data that a replica retains. Entries that are not applied yet are always kept. Entries that all replicas
+/// have are dropped immediately.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// Unused, and kept for compatibility with version 0.1.0. Entries that all replicas have are dropped immediately.
-    pub held: Seq,
     /// The maximum number of entries in each log that are kept for lagging replicas.
     pub lacking: Seq,
     /// The approximate maximum size of all logs together, in bytes. If this node's unreplicated entries reach this
@@ -56,7 +55,6 @@ pub struct Retention {
 impl Default for Retention {
     fn default() -> Retention {
         Retention {
-            held: 0,
             lacking: 1 << 20,
             bytes: LOG_BYTES,
             age: Duration::from_secs(LOG_AGE_S),

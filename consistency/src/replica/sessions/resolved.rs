@@ -102,7 +102,6 @@ impl Resolved {
     }
 
     /// Whether the timestamps cover all writes of this node's region up to `time`.
-    #[doc(hidden)]
     pub fn has_local_writes_until(&self, time: Hlc) -> bool {
         !self.is_written_by(self.region) || self.times.get(self.region) >= time
     }
@@ -115,13 +114,11 @@ impl Resolved {
 
     /// Whether older changes are still being copied to this node. If so, a cursor that is too old now may be served later, and its reader
     /// must retry instead of giving up.
-    #[doc(hidden)]
     pub fn awaits_history(&self) -> bool {
         self.awaits_history
     }
 
     /// The timestamp of each region's newest applied entry, which can be later than its resolved timestamp.
-    #[doc(hidden)]
     pub fn applied(&self) -> &Context {
         &self.applied
     }
@@ -141,7 +138,6 @@ impl Resolved {
     ///
     /// At level eventual, the copy is nowhere behind the cursor. A backup merges deltas, so it need not go back to a node's older state as a
     /// stream does. It can therefore continue at a node that lacks some region's writes.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_backup(&self, from: &Context) -> Resolved {
         let mut resolved = self.clone();
@@ -185,7 +181,6 @@ impl Replica {
     ///
     /// # Errors
     /// This node has lost data, keeps no history, or reads no shard of the keyspace.
-    #[doc(hidden)]
     pub fn resolved_times(
         &self,
         now: Now,

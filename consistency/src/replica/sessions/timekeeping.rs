@@ -175,13 +175,11 @@ impl Replica {
     }
 
     /// How cluster time related to calendar time in the last step.
-    #[doc(hidden)]
     pub fn time_status(&self) -> TimeStatus {
         self.time.status()
     }
 
     /// How far the time of the last step was behind the wall clock, in milliseconds. Zero if this node used its wall clock or a later time.
-    #[doc(hidden)]
     pub fn time_lag_ms(&self) -> u64 {
         self.time.lag_ms()
     }

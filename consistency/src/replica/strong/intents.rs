@@ -171,7 +171,6 @@ impl HeldIntents {
 
 impl Replica {
     /// The number of intents that this node holds in each keyspace.
-    #[doc(hidden)]
     pub fn intents(&self) -> BTreeMap<KeyspaceId, usize> {
         let mut counts = BTreeMap::new();
         for (row, intents) in &self.strong.intents.rows {

@@ -28,7 +28,6 @@ impl Replica {
     }
 
     /// Whether this node votes in each of its regional shards, and reaches a quorum of each. True if it has no such shard.
-    #[doc(hidden)]
     pub fn is_regional_available(&self, now: Now) -> bool {
         let now = now.monotonic;
         let mut regional = self.tally.examples().filter(|it| self.is_regional(*it));

@@ -144,7 +144,6 @@ impl Replica {
     ///
     /// A step can accept several ballots for a row, but emits only the last write to each key. The earlier ballots are votes too, and count
     /// once the step's writes are durable.
-    #[doc(hidden)]
     #[must_use]
     pub fn record_replaced_votes(&mut self, step: impl FnOnce(&mut Replica)) -> Vec<Write> {
         self.buffers.replaced_votes = Some(Vec::new());

@@ -327,7 +327,6 @@ impl Play {
         {
             let usual = Retention::default();
             let retention = Retention {
-                held: 0,
                 lacking: number("keep").unwrap_or(usual.lacking),
                 bytes: number("bytes").unwrap_or(usual.bytes),
                 age: words.named("age").map_or(usual.age, words::duration),

@@ -43,7 +43,6 @@ pub fn only_voter_shards(
 
 /// The damaged parts of a store that a node discards.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Discard {
     /// Shards that lose all records. Each must have another voter.
     pub shards: BTreeSet<ShardId>,

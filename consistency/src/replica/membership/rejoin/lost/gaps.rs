@@ -103,7 +103,6 @@ impl Replica {
     }
 
     /// The time ranges in which this node may have lost writes.
-    #[doc(hidden)]
     pub fn own_gaps(&self) -> Vec<Gap> {
         let own = self.gaps().filter(|it| it.0 == self.me.node);
         own.map(|it| *it.1).collect()
