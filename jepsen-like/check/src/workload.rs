@@ -410,8 +410,7 @@ impl Generator {
         }
     }
 
-    /// Sets whether the generator also deletes counters and counter fields. Enable this only if the cluster writes stored format 3
-    /// throughout the run, because earlier formats do not make those deletes idempotent.
+    /// Sets whether the generator also deletes counters and counter fields.
     #[must_use]
     pub fn with_counter_deletes(mut self, enabled: bool) -> Generator {
         self.deletes_counters = enabled;

@@ -8,8 +8,7 @@ use crate::history::{Datum, Op};
 use crate::random::Random;
 
 impl Generator {
-    /// Sets whether some scans have a range. Enable this only if the engine executes ranges, and the cluster writes stored format 3
-    /// throughout the run, because earlier formats cannot forward a descending scan.
+    /// Sets whether some scans have a range. Enable this only if the engine executes ranges.
     #[must_use]
     pub fn with_ranges(mut self, enabled: bool) -> Generator {
         self.scans_ranges = enabled;

@@ -46,7 +46,7 @@ pub(super) fn collections(mut profile: Profile, random: &mut Random) -> Profile 
 /// node has logged it.
 pub(super) fn lost_entries(profile: Profile) -> Profile {
     let mut profile = session_shapes::losses(profile);
-    (profile.weather.loss, profile.processes, profile.upgraded_us) = (300, 15, 0);
+    (profile.weather.loss, profile.processes, profile.migrates) = (300, 15, false);
     profile.recipe = Recipe {
         keys: 200,
         rotate_after: 4000,
@@ -68,7 +68,7 @@ pub(super) fn lost_entries(profile: Profile) -> Profile {
 
 /// One client rarely changes its node, so an evicted region often has no late writes.
 pub(super) fn idle_regions(mut profile: Profile) -> Profile {
-    (profile.replicas, profile.seals, profile.upgraded_us) = (1, false, 0);
+    (profile.replicas, profile.seals, profile.migrates) = (1, false, false);
     (profile.processes, profile.hop, profile.recipe.hop) = (1, 5, None);
     profile
 }

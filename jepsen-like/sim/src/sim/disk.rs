@@ -225,6 +225,12 @@ impl Disk {
         gone.into_entries().collect()
     }
 
+    /// Changes a record of a stopped node, and makes all writes durable. No later crash undoes them.
+    pub(super) fn edit(&mut self, write: Write) {
+        self.write(&[write]);
+        self.groups.clear();
+    }
+
     /// Returns all log entries, including dropped entries.
     fn into_entries(self) -> impl Iterator<Item = LostEntry> {
         let held = self.rows.into_iter();

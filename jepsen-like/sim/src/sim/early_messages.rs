@@ -129,9 +129,7 @@ fn violated_by(envelope: &Envelope, step: &StepFacts, disk: &Disk) -> Option<&'s
     }
     let clock = match message {
         Message::Forwarded { result, .. } => return violated_by_reply(result, step, disk),
-        Message::Combine { .. } | Message::Readmit(_) | Message::Transfer(Transfer::Fetch(_)) => {
-            envelope.hlc
-        }
+        Message::Combine { .. } | Message::Transfer(Transfer::Fetch(_)) => envelope.hlc,
         Message::Read { .. } => return violated_by_vote(envelope, step, disk),
         _ => envelope.hlc.max(Hlc(vote_in(message)?.1.n)),
     };

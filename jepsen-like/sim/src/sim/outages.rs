@@ -68,7 +68,7 @@ fn turn_of(seed: u64) -> u64 {
 pub(super) fn adapt(profile: &mut Profile) {
     (profile.regions, profile.processes) = (SIZE as u8, 3);
     (profile.load_us, profile.think_us) = (LOAD_US, 300_000);
-    (profile.upgraded_us, profile.stays_connected) = (0, false);
+    (profile.migrates, profile.stays_connected) = (false, false);
     profile.faults = Faults::default();
     profile.retention = Retention::default();
 }

@@ -28,8 +28,8 @@ fn is_excused(event: &str, family: Family) -> bool {
     match (event, family) {
         // Recording a conflict reads the newest records of the conflict log, which were written recently.
         (_, Family::Ledger) => true,
-        // Stored format 1 recovers votes and ends logs with these messages. A heartbeat can carry a roster.
-        ("readmit" | "handover" | "roster", _) | ("heartbeat", Family::Log | Family::Data) => true,
+        // A roster applies the ends of logs. A heartbeat can carry a roster.
+        ("roster", _) | ("heartbeat", Family::Log | Family::Data) => true,
         // A new configuration or a seal is rare. It restarts the operations in progress, or applies the end of a log.
         ("chain" | "seal", _) => true,
         // These predictions only estimate where the step stops, and which shards or rows it reaches.

@@ -57,9 +57,8 @@ pub struct Profile {
     pub idle_regions: usize,
     /// Whether the run has no partitions and no data loss, so that a starting node always hears from its peers.
     pub stays_connected: bool,
-    /// The time, in microseconds, after which starting nodes learn that all nodes support the newest format. Until then the cluster uses
-    /// format 1.
-    pub upgraded_us: u64,
+    /// Whether the cluster migrates from stored format 1 in the middle of the load (`world/migration.rs`).
+    pub migrates: bool,
     /// The mean interval between configuration proposals in microseconds, or 0 for none. If set, the nodes' files have one keyspace, and
     /// configurations add the others.
     pub configure_us: u64,
@@ -161,9 +160,7 @@ impl Profile {
             Shape::stay_away(&mut profile, seed);
         }
         let is_fixed = profile.configure_us + profile.move_us == 0;
-        if seed.is_multiple_of(4) && is_fixed && !profile.stays_connected {
-            profile.upgraded_us = profile.load_us / 2;
-        }
+        profile.migrates = seed.is_multiple_of(4) && is_fixed && !profile.stays_connected;
         profile
     }
 
@@ -237,7 +234,7 @@ impl Profile {
             idle_shards: 0,
             idle_regions: usize::MAX,
             stays_connected: false,
-            upgraded_us: 0,
+            migrates: false,
             configure_us: 0,
             move_us: 0,
             seals: false,

@@ -93,7 +93,7 @@ pub(super) fn setup(mut profile: Profile, random: &mut Random) -> Setup {
     profile.recipe = hansa_jepsen_check::workload::Workload::Map.recipe();
     (profile.configure_us, profile.adds_keyspaces) = (0, false);
     profile.load_us = LOAD_US;
-    profile.upgraded_us = 0;
+    profile.migrates = false;
     profile.evicts = false;
     profile.whole_trace = false;
     profile.skew_ms = profile.skew_ms.min(100);

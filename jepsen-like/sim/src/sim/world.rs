@@ -15,6 +15,7 @@
 //! - `moves.rs`: changes the topology, which causes rebalancing.
 //! - `discard.rs`: limits a loss to some of a node's shards.
 //! - `evictions.rs`: evicts a region and handles its return.
+//! - `migration.rs`: migrates the stores from stored format 1.
 //! - `upgrade.rs`: switches the stored format.
 //! - `end.rs`: tests for convergence and records the final state.
 
@@ -69,6 +70,7 @@ mod discard;
 mod end;
 mod evictions;
 mod interruptions;
+mod migration;
 mod moves;
 mod reading;
 mod scheduled;
@@ -263,8 +265,8 @@ impl World {
             topology,
             rules,
             generator: Generator::default()
-                .with_counter_deletes(profile.upgraded_us == 0)
-                .with_ranges(profile.upgraded_us == 0),
+                .with_counter_deletes(true)
+                .with_ranges(true),
             processes,
             open: BTreeMap::new(),
             next_op: 0,
@@ -329,12 +331,15 @@ impl World {
         }
         if self.profile.configure_us + self.profile.move_us == 0 {
             self.schedule(
-                self.profile.upgraded_us + configure::BEGUN_AFTER_US,
+                self.format_1_until_us() + configure::BEGUN_AFTER_US,
                 Scheduled::Configure,
             );
         }
         if self.profile.move_us > 0 {
             self.schedule(self.profile.move_us, Scheduled::Move);
+        }
+        if self.migrates_rosters() {
+            self.schedule(self.format_1_until_us(), Scheduled::Migrate);
         }
         self.schedule_fault(FIRST_FAULT_US);
     }
@@ -396,6 +401,7 @@ impl World {
             Scheduled::ConfirmTime(node) => self.confirm_time(node),
             Scheduled::Restart(node) => self.restart(node),
             Scheduled::Switch(node) => self.switch_format(node),
+            Scheduled::Migrate => self.migrate(),
             // A node that is down accepts no connections.
             Scheduled::Link(_, peer, true)
                 if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
@@ -453,7 +459,9 @@ impl World {
             self.schedule(0, Scheduled::Arrive(to, Box::new(envelope)));
             return;
         }
-        if self.network.drops_vote_request(&envelope.message) {
+        if self.network.drops_vote_request(&envelope.message)
+            || self.disturbs_migration(from, &envelope.message)
+        {
             return;
         }
         let region = |id: NodeId| self.nodes.get(&id).map_or(RegionId(0), |n| n.region);
@@ -557,9 +565,7 @@ impl World {
         if let Some(kept) = kept {
             self.deliver(id, Event::Configuration(kept));
         }
-        if now >= self.profile.upgraded_us {
-            self.start_format(id);
-        }
+        self.start_format(id);
         self.open_indexes(id);
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|n| *n != id).collect();
         for peer in peers {

@@ -115,7 +115,7 @@ fn without_transactions(mut profile: Profile, random: &mut Random) -> Setup {
         (false, false) => 8_000_000,
     };
     (profile.processes, profile.think_us) = (1, profile.load_us / 10);
-    (profile.upgraded_us, profile.whole_trace) = (0, false);
+    (profile.migrates, profile.whole_trace) = (false, false);
     (profile.idle_shards, profile.stays_connected) = (0, false);
     profile.recipe = Workload::Register.recipe();
     // Nine nodes cost several times as much as three, so only the shapes that are about replicas get them.

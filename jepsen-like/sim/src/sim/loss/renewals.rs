@@ -142,11 +142,10 @@ impl Renewals {
     }
 
     /// Records that a running node is about to set its store aside.
-    pub(in crate::sim) fn begin(&mut self, node: &Node, eviction: &Eviction, profile: &Profile) {
-        // The old store proves nothing if it was itself recovering, or before stored format 4.
+    pub(in crate::sim) fn begin(&mut self, node: &Node, eviction: &Eviction) {
+        // The old store proves nothing if it was itself recovering.
         let is_whole = !node.renewed
             && !node.lost_data
-            && profile.upgraded_us == 0
             && matches!(node.disk.get(Family::Meta, layout::LOST), Ok(None));
         let proof = match (self.written.get(&node.id), self.stages.get(&eviction.at)) {
             (None, _) if is_whole => Proof::NoWrites,

@@ -20,8 +20,8 @@ pub(in crate::sim) struct Facts {
     pub(super) changes_roles: bool,
     /// Whether an acknowledged write may be stored on only one disk.
     has_sole_replicas: bool,
-    /// Whether a node that logs a value in place of its proposer may omit the time at which the value took effect. It does so before
-    /// stored format 4, and if repair has already brought it the row.
+    /// Whether a node that logs a value in place of its proposer may omit the time at which the value took effect. It does so if
+    /// repair has already brought it the row.
     may_omit_dates: bool,
     /// Whether a node has lost data, or an operator has tried to force-remove a node.
     pub(in crate::sim) has_lost_data: bool,
@@ -40,7 +40,7 @@ impl Facts {
             topology: has_fixed_topology(profile).then(|| Arc::clone(topology)),
             changes_roles: profile.read_only,
             has_sole_replicas: profile.replicas == 1 || profile.seals,
-            may_omit_dates: profile.upgraded_us > 0 || profile.compare_us > 0,
+            may_omit_dates: profile.compare_us > 0,
             ..Facts::default()
         }
     }

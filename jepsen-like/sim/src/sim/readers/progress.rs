@@ -57,7 +57,7 @@ struct Availability {
 }
 
 impl StableProgress {
-    /// Checks all keyspaces if the time limit applies to this run. It needs stored format 4, and production sizes for batches and
+    /// Checks all keyspaces if the time limit applies to this run. It needs seals, and production sizes for batches and
     /// heartbeats. It does not cover rebalancing and evictions.
     pub(in crate::sim) fn new(
         profile: &Profile,
@@ -65,7 +65,7 @@ impl StableProgress {
         topology: &Topology,
     ) -> StableProgress {
         let applies = has_fixed_topology(profile)
-            && profile.upgraded_us == 0
+            && !profile.migrates
             && profile.weather.loss <= LOSS_MAX
             && profile.retention.heartbeat_logs >= Retention::default().heartbeat_logs
             && sizes.is_default();

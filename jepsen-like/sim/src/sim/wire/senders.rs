@@ -84,7 +84,6 @@ fn announces_loss(message: &Message) -> bool {
     match message {
         Message::Heartbeat(heartbeat) => heartbeat.lost,
         Message::Transfer(Transfer::Fetch(fetch)) => matches!(fetch.need, Need::Votes(_)),
-        Message::Readmit(_) => true,
         _ => false,
     }
 }

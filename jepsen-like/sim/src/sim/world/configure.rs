@@ -18,7 +18,7 @@ use crate::sim::profile::Profile;
 /// How long a node tries to get a proposal decided.
 pub(super) const PROPOSED_FOR: Duration = Duration::from_secs(3);
 
-/// The delay after startup or an upgrade before a cluster tries to create its first configuration, and between attempts. Real
+/// The delay after startup or a migration before a cluster tries to create its first configuration, and between attempts. Real
 /// nodes also retry this.
 pub(super) const BEGUN_AFTER_US: u64 = 1_000_000;
 

@@ -60,7 +60,7 @@ impl World {
         let Some(node) = self.nodes.get(&id).filter(|it| it.replica.is_some()) else {
             return;
         };
-        self.renewals.begin(node, &eviction, &self.profile);
+        self.renewals.begin(node, &eviction);
         self.note_drawn(format!("n{} begins anew after {eviction:?}", id.0));
         self.do_drawn(Action::Stop(id.0.into()));
         match self.nodes.get_mut(&id).map(|it| it.renew(&eviction)) {

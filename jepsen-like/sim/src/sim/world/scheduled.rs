@@ -41,6 +41,8 @@ pub(crate) enum Scheduled {
     Restart(NodeId),
     /// A node switches to the newest stored format.
     Switch(NodeId),
+    /// All nodes stop, and migrate from stored format 1.
+    Migrate,
     /// A node learns that a link is up or down.
     Link(NodeId, NodeId, bool),
     /// The planned action with this index is due.

@@ -27,7 +27,7 @@ impl Upgrade {
     /// Decides whether the run of a seed has an upgrade.
     pub(in crate::sim) fn draw(seed: u64, profile: &Profile) -> Option<Upgrade> {
         let mut random = Random::new(seed ^ 0xf0a7);
-        (random.chance(CHANCE) && profile.upgraded_us == 0).then(|| Upgrade {
+        random.chance(CHANCE).then(|| Upgrade {
             begins_us: random.between(profile.load_us / 5, profile.load_us * 3 / 5),
         })
     }

@@ -22,10 +22,6 @@ const STARTS_WITHIN_US: u64 = 500_000;
 impl World {
     /// The topology `next`, in which new nodes have the numbers of removed nodes where that is allowed.
     pub(super) fn with_reused_numbers(&self, next: Topology, before: &Topology) -> Topology {
-        // Reuse needs format 3.
-        if self.profile.upgraded_us > 0 {
-            return next;
-        }
         let version_of = |node: NodeId| self.moves.copies.get(&node).map_or(0, |it| it.version);
         let known_to_all = before.nodes().map(version_of).min().unwrap_or(0);
         let mut free = BTreeSet::new();

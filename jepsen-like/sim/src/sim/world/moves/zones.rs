@@ -16,9 +16,8 @@ const ZONES_CHANGED: u64 = 300;
 impl World {
     /// Returns `next`, sometimes with other zones in one region.
     pub(super) fn with_other_zones(&mut self, mut next: Topology) -> Topology {
-        // Zones need format 3, and matter only if a region has several replicas.
-        if !self.profile.seals || self.profile.upgraded_us > 0 || !self.random.chance(ZONES_CHANGED)
-        {
+        // Zones matter only if a region has several replicas.
+        if !self.profile.seals || !self.random.chance(ZONES_CHANGED) {
             return next;
         }
         let regions: Vec<RegionId> = next.regions.keys().copied().collect();
