@@ -112,7 +112,6 @@ fn status() -> Status {
         unsettled: 0,
         ended_logs: 0,
         configuration: None,
-        may_configure: false,
         deciders_missed: Vec::new(),
         moves: hansa_consistency::replica::MoveStatus::default(),
         obstacle: None,
