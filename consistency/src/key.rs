@@ -159,7 +159,6 @@ impl Row {
     ///
     /// An internal row is replicated, rebalanced and deleted with its shard, and is restricted to the same regions. It is a register
     /// regardless of the keyspace's type, and the keyspace's time to live does not apply to it. Scans, change streams and backups omit it.
-    /// Only nodes that read stored format 3 can decode its key.
     pub fn internal(shard: ShardId, name: &[u8]) -> Row {
         let mut out = BytesMut::from(&shard.prefix()[..]);
         escape(&mut out, b"");

@@ -7,7 +7,7 @@
 //!        unrecoverable/<shard> | missing-history/<shard> | unchecked/<keyspace u16><number u64>
 //!        horizon | indexes | index/<keyspace u16><index u32> | index-contexts/<keyspace u16> | jump | mixing
 //! data   <row>        <keyspace u16> ffff <index u32><hash u64><position> (index entry)
-//! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs, format 3)
+//! slot   <row> p (promised)        <row> a (accepted)        <row> 0x80..=0xff (pages of request IDs)
 //! log    <shard><origin><seq u64>
 //! ledger extent | c<number u64> (conflict) | r<hash of row and node u128> (number of the last one)
 //! ```
@@ -36,13 +36,13 @@ use crate::version::{Origin, Seq};
 pub const CLOCK: &[u8] = b"clock";
 /// The key of the *agreed time*: the latest cluster time that this node knows to be established. It is written together with [`CLOCK`].
 pub const AGREED: &[u8] = b"agreed";
-/// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time. Versions before 0.4.0 ignore it.
+/// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time.
 pub(crate) const WALL_LEAD: &[u8] = b"wall-lead";
-/// The key of the schedule for adopting a jump of the wall clocks. Requires stored format 6.
+/// The key of the schedule for adopting a jump of the wall clocks.
 pub(crate) const JUMP: &[u8] = b"jump";
-/// The key of how far the peers have followed the changes of the keyspaces' `mixing`. Requires stored format 6.
+/// The key of how far the peers have followed the changes of the keyspaces' `mixing`.
 pub(crate) const MIXING: &[u8] = b"mixing";
-/// The key of the last start number that had to be raised above one that peers knew. Versions before 0.4.0 ignore it.
+/// The key of the last start number that had to be raised above one that peers knew.
 pub(crate) const RAISED_START: &[u8] = b"raised-start";
 /// The key of the newest stored format that all nodes have reported that they can read.
 pub const FORMAT: &[u8] = b"format";
@@ -56,22 +56,22 @@ pub const STAGE: &[u8] = b"stage";
 pub const LEAVING: &[u8] = b"leaving/";
 /// The key prefix of the positions at which each shard's change history starts.
 pub const HISTORY: &[u8] = b"history/";
-/// The key prefix of the shards whose change history this node has yet to recover after a data loss. Requires stored format 5.
+/// The key prefix of the shards whose change history this node has yet to recover after a data loss.
 pub(crate) const MISSING_HISTORY: &[u8] = b"missing-history/";
-/// The key of the *horizons*: the times before which a store that started empty has no change history. Requires stored format 3.
+/// The key of the *horizons*: the times before which a store that started empty has no change history.
 pub(crate) const HORIZON: &[u8] = b"horizon";
-/// The key prefix of the shards that this node could not recover after a data loss. Requires stored format 3.
+/// The key prefix of the shards that this node could not recover after a data loss.
 pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// The key of the *store sequence*, a counter that increases as the node writes. Peers remember it, so that they can detect a disk that
 /// was emptied or rolled back.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The key of the store sequence (see `SEQUENCE`) up to which peers have confirmed that the store has lost nothing.
 pub const SURE: &[u8] = b"sure";
-/// The key of the record of the starts in which only some peers have confirmed the store. Requires stored format 5.
+/// The key of the record of the starts in which only some peers have confirmed the store.
 pub(crate) const UNCONFIRMED: &[u8] = b"unconfirmed";
 /// The key that exists from the detection of a data loss until readmission.
 pub const LOST: &[u8] = b"lost";
-/// The key that exists alongside [`LOST`] if the node lost only shards that have other voters. Requires stored format 4.
+/// The key that exists alongside [`LOST`] if the node lost only shards that have other voters.
 pub(crate) const PARTIAL_LOSS: &[u8] = b"partial-loss";
 /// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
@@ -102,7 +102,7 @@ pub(crate) const LAST_WRITES: &[u8] = b"last-writes";
 pub const EVICTED: &[u8] = b"evicted/";
 /// The key prefix of each node's renewal: the time of the eviction after which the node replaced its store.
 pub const RENEWED: &[u8] = b"renewed/";
-/// The key of the evicted nodes whose entries all replicas have. It requires stored format 5.
+/// The key of the evicted nodes whose entries all replicas have.
 pub(crate) const SETTLED: &[u8] = b"settled";
 /// The key prefix of the seals of each shard's writers.
 pub const SEALS: &[u8] = b"seals/";
@@ -110,7 +110,7 @@ pub const SEALS: &[u8] = b"seals/";
 pub const ROSTER: &[u8] = b"roster/";
 /// The key prefix of this node's votes on rosters.
 pub const FENCE: &[u8] = b"fence/";
-/// The common prefix of the next three keys, which require stored format 4.
+/// The common prefix of the next three keys.
 pub(crate) const INDEX_METADATA: &[u8] = b"index";
 /// The key of the configuration version that has last changed the list of indexes.
 pub(crate) const INDEXES_VERSION: &[u8] = b"indexes";
@@ -118,7 +118,7 @@ pub(crate) const INDEXES_VERSION: &[u8] = b"indexes";
 pub(crate) const INDEX: &[u8] = b"index/";
 /// The key prefix of each indexed keyspace's upper bound for the writes that have removed a row from an index.
 pub(crate) const INDEX_CONTEXTS: &[u8] = b"index-contexts/";
-/// The key prefix of the rows that a unique index has yet to check. Versions before 0.4.0 ignore it.
+/// The key prefix of the rows that a unique index has yet to check.
 pub(crate) const UNCHECKED: &[u8] = b"unchecked/";
 /// The key prefix of log positions.
 pub const LOGS: &[u8] = b"logs/";

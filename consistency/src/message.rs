@@ -219,7 +219,7 @@ pub struct Heartbeat {
     /// other nodes.
     pub renewed: Vec<Renewed>,
     /// Whether the sender still remembers its region's decisions about where logs end. This matters only if the sender does not vote.
-    /// From stored format 5 on, a sender that has not lost data sets it once its logs are confirmed in all shards that the two nodes share.
+    /// A sender that has not lost data sets it once its logs are confirmed in all shards that the two nodes share.
     pub remembers: bool,
     /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
     /// closed timestamps.

@@ -39,7 +39,7 @@ pub enum Command {
     Put(Row, Bytes),
     /// Deletes a register, a whole bundle, the observed siblings, or the observed updates of a counter.
     Delete(Row),
-    /// Extends the expiry of a register to the request's time to live. From stored format 6 on. See [`Answer::touched`].
+    /// Extends the expiry of a register to the request's time to live. See [`Answer::touched`].
     Touch(Row),
     /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
     Replace(Row, Seen, Option<Bytes>),
@@ -57,20 +57,20 @@ pub enum Command {
     /// Adds an item to a distinct count. Adding the same item again has no effect.
     AddItem(Row, Bytes),
     /// Applies all of these changes or none. Each change is to a different row under the partition key of the given
-    /// row. Level eventual or session only. From stored format 4 on, a change can be a merge of another cluster's row.
+    /// row. Level eventual or session only. A change can be a merge of another cluster's row.
     Atomic(Row, Vec<Command>),
     /// Merges a row's state from a backup of the given cluster, keeping the original versions and IDs of its writes. Level eventual only,
     /// even in a keyspace that otherwise requires strong writes.
     Merge(Row, ClusterId, State),
-    /// Reads a row's encoded [`State`] as a value. Level eventual or session only, and from stored format 4 on.
+    /// Reads a row's encoded [`State`] as a value. Level eventual or session only.
     GetState(Row),
     /// Replaces a row at an edge site with the hub's row. Level eventual only.
     Copy(Row, RowCopy),
-    /// A step of a transaction on a register. Level strong only, and from stored format 4 on.
+    /// A step of a transaction on a register. Level strong only.
     Intent(Row, IntentStep),
-    /// Reads rows in order. Level strong requires stored format 4.
+    /// Reads rows in order.
     Scan(Scan),
-    /// Reads rows in the order of an index. From stored format 4 on.
+    /// Reads rows in the order of an index.
     QueryIndex(Box<IndexQuery>),
 }
 

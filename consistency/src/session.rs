@@ -33,8 +33,8 @@
 //! newest    u64                 the maximum of the regions' values and the moment
 //! values    varint per region   newest minus the region's value
 //! stage     varint              from version 2
-//! mark      varint              from version 3, which requires stored format 4; in version 4, the loss mark plus 1, or 0
-//! weak      varint              only in version 4, which requires stored format 5: newest minus the weak mark plus 1, or 0
+//! mark      varint              from version 3; in version 4, the loss mark plus 1, or 0
+//! weak      varint              only in version 4: newest minus the weak mark plus 1, or 0
 //! nodes     varint, then pairs  only in version 4: a key for the region and node, and the region's value minus the time plus 1, or 0
 //! check     u32                 a checksum, seeded with the cluster ID
 //! ```

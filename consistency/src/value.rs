@@ -369,7 +369,7 @@ impl State {
         }
     }
 
-    /// Whether this is a counter with a *reset*, the record of the totals that deletes have observed. A reset requires stored format 3.
+    /// Whether this is a counter with a *reset*, the record of the totals that deletes have observed.
     pub(crate) fn has_reset(&self) -> bool {
         matches!(self, State::Counter(counter) if counter.has_reset())
     }

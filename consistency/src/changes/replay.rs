@@ -26,7 +26,7 @@ use crate::request::Found;
 use crate::transaction::TransactionTag;
 use crate::value::State;
 
-/// The flags for the optional fields of an encoded [`LoggedChange`]. Version 0.2.0 rejects the second flag.
+/// The flags for the optional fields of an encoded [`LoggedChange`].
 const HAS_ELEMENT: u8 = 1;
 const HAS_TRANSACTION: u8 = 2;
 

@@ -1,5 +1,5 @@
-//! *Endpoint rows*: the internal rows in which the server of another protocol, such as DynamoDB's, keeps its state. They exist only from
-//! stored format 5 on. Unlike other internal rows, they can be as large and as numerous as the rows of clients.
+//! *Endpoint rows*: the internal rows in which the server of another protocol, such as DynamoDB's, keeps its state. Unlike other
+//! internal rows, they can be as large and as numerous as the rows of clients.
 
 use bytes::Bytes;
 

@@ -101,8 +101,7 @@ pub enum Message {
     // --- liveness and time
     /// A heartbeat. It is sent every second, or every 20 ms while a request is waiting at the peer, and is never written to a log.
     Heartbeat(Heartbeat),
-    /// The sender's progress by keyspace. It is sent every second while the sender cannot apply the writes of some node. Requires stored
-    /// format 4.
+    /// The sender's progress by keyspace. It is sent every second while the sender cannot apply the writes of some node.
     Progress(Progress),
 
     // --- origin logs
@@ -260,7 +259,7 @@ pub enum Message {
         epoch: ShardEpoch,
     },
 
-    /// Requests a voter's state of a range of rows for a strong scan. Requires stored format 4.
+    /// Requests a voter's state of a range of rows for a strong scan.
     ReadRange(Box<RangeRequest>),
     /// The response to `ReadRange`.
     RangeReport(RangeReport),

@@ -1,7 +1,7 @@
 //! Messages that copy a shard's *change history*, the old log entries that are retained for change streams, to a new replica. See
 //! `replica/membership/transfer/history.rs`.
 //!
-//! The peer protocol of stored format 3 has no separate wire type for these messages. They are encoded as a [`Transfer`] with a request
+//! The peer protocol has no separate wire type for these messages. They are encoded as a [`Transfer`] with a request
 //! number (*round*) that no other transfer uses. Their contents go into the field that otherwise holds the storage key at which a transfer
 //! continues. Only this file knows that encoding.
 

@@ -1,4 +1,4 @@
-//! Compresses the tables of request IDs in Paxos messages by sending only their differences. This encoding requires stored format 3.
+//! Compresses the tables of request IDs in Paxos messages by sending only their differences.
 //!
 //! A *strong value* is the value that Paxos chooses for a row. It includes a table with the latest request ID of each recent session, so
 //! that a retry is not applied twice.

@@ -236,8 +236,7 @@ pub enum IntentAnswer {
     Locked {
         /// The strong version that the row will probably have when the requests that go first have written it once each.
         turn: u32,
-        /// The number of transactions among those requests that have no intent yet. Each can be a group that writes many versions. It is
-        /// zero before stored format 5.
+        /// The number of transactions among those requests that have no intent yet. Each can be a group that writes many versions.
         groups: u32,
     },
     /// The prepare found another etag.

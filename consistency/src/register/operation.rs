@@ -16,10 +16,10 @@ use crate::value::Seen;
 /// Precedes the priority of an operation, in place of the tag of its action.
 const PRIORITY_TAG: u8 = 11;
 
-/// Precedes the action of an operation that keeps the expiry, from stored format 5 on.
+/// Precedes the action of an operation that keeps the expiry.
 const KEEPS_TTL_TAG: u8 = 13;
 
-/// Precedes the extension of an operation's claim, from stored format 5 on.
+/// Precedes the extension of an operation's claim.
 const CLAIM_EXTENSION_TAG: u8 = 14;
 
 /// The action of a strong operation.
@@ -29,7 +29,7 @@ pub enum Action {
     Read,
     /// Writes a register.
     Put(Bytes),
-    /// Deletes a register or siblings. Before stored format 3, it also deletes a counter by subtracting the observed value.
+    /// Deletes a register or siblings. On a counter without a reset, it subtracts the observed value.
     Delete,
     /// Writes (or with `None` deletes) a register if the expectation holds.
     CompareAndSet(Expect, Option<Bytes>),
@@ -39,15 +39,15 @@ pub enum Action {
     Increment(i64),
     /// Adds the row's element to its set.
     AddElement,
-    /// Cancels the observed updates: removes the row's element from its set or, from stored format 3 on, resets a counter.
+    /// Cancels the observed updates: removes the row's element from its set or resets a counter.
     RemoveElement,
     /// Adds an item to a distinct count.
     AddItem(Bytes),
     /// Replaces the observed siblings with a value, or deletes them if the value is `None`.
     Replace(Seen, Option<Bytes>),
-    /// A step of a transaction, from stored format 4 on.
+    /// A step of a transaction.
     Intent(IntentStep),
-    /// Extends the expiry of a register, from stored format 6 on.
+    /// Extends the expiry of a register.
     Touch,
 }
 

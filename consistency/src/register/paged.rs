@@ -1,4 +1,4 @@
-//! The stored form of an accepted value whose request IDs are in separate records. It belongs to stored format 3.
+//! The stored form of an accepted value whose request IDs are in separate records.
 //!
 //! A value has a *table* with the latest request ID of each recent session. A hash of the session assigns each request ID to one of up to
 //! 128 *pages*. The number of pages grows with the table, so a page has only a few entries. A write stores the *head*, which is the value

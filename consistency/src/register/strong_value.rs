@@ -49,7 +49,7 @@ pub use operation::Expect;
 /// The number of a *single-use* request ID, whose session is never used again. A row evicts such IDs after ten minutes.
 pub const SINGLE_USE_SEQ: u32 = u32::MAX;
 
-/// Added to the encoded strong version if locks follow the other fields, which requires stored format 4.
+/// Added to the encoded strong version if locks follow the other fields.
 const HAS_LOCKS: u64 = 1 << 32;
 
 /// The value chosen under some ballot.

@@ -181,7 +181,7 @@ impl<H: DownloadHost> Downloader<H> {
                 || reply.rows.iter().any(|it| it.expires_at_ms > 0),
             ..self.position
         };
-        // A node of version 0.3.0 does not report the ID, although another node of its cluster may have.
+        // A node of the hub can report 0 for an unknown ID, although another node has reported the ID.
         if is_first || reply.hub_keyspace_id != 0 {
             next.hub_keyspace_id = reply.hub_keyspace_id;
         }

@@ -6,9 +6,6 @@
 //!
 //! A region without zones lists its nodes in ascending order, so it is a single zone. Two regions have equal lists only if they have the
 //! same nodes in the same zones, so a change of zones starts a rebalancing like any other change of the list.
-//!
-//! Versions before stored format 3 ignore the order, and would compute other replicas. A cluster therefore accepts a topology with zones
-//! only after it has switched to format 3.
 
 use std::cmp::Reverse;
 

@@ -124,8 +124,7 @@ impl Counter {
 
     /// The change that deletes every increment and decrement that `self` holds.
     ///
-    /// The change includes the totals, so it is correct on a replica that receives it before the increments. Only nodes that read
-    /// stored format 3 can decode it.
+    /// The change includes the totals, so it is correct on a replica that receives it before the increments.
     #[must_use]
     pub fn reset_observed(&self) -> Counter {
         Counter {
@@ -171,7 +170,7 @@ impl Counter {
         was_written && !self.is_permanent() && self.expiring.is_deleted()
     }
 
-    /// Whether the counter holds a reset, which requires stored format 3.
+    /// Whether the counter holds a reset.
     pub(crate) fn has_reset(&self) -> bool {
         self.reset.is_some()
     }

@@ -10,8 +10,6 @@
 //! | --- | --- |
 //! | `expiring/counter.rs` | Updates that expired before a later update began are not counted. |
 //! | `expiring/element.rs` | A write removes all adds that had expired when it was made. |
-//!
-//! States with an expiry time require version 3 of the stored format, which covers the on-disk records and the peer protocol.
 
 mod counter;
 mod element;

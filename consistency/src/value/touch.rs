@@ -1,4 +1,4 @@
-//! A *touch* extends the expiry of a register, from stored format 6 on.
+//! A *touch* extends the expiry of a register.
 //!
 //! A touch writes the version that it finds again, with the same stamp and a later expiry. A merge compares expiry times only if the stamps
 //! are equal, so a touch never changes which write wins. It has no effect on a replica that has a later put or delete.

@@ -29,7 +29,7 @@ pub(crate) struct Remembered {
 }
 
 impl Remembered {
-    /// A hash of all fields. It is part of stored format 3.
+    /// A hash of all fields. It is part of the stored format.
     fn digest(&self) -> u64 {
         let (kind, etag, total) = match &self.outcome {
             Outcome::Read => (0, None, 0),

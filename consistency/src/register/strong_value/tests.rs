@@ -426,7 +426,7 @@ fn strong_counter_delete_and_a_concurrent_eventual_delete_cancel_an_increment_on
     assert_eq!(value.state.as_ref(), Some(&eventual));
     increment(&mut value, 3, None);
     assert_eq!(total(&value), 1);
-    // A node that has not learned of stored format 3 yet proposes `Delete` instead of `RemoveElement`. The counter already contains a
+    // A node that has not learned the stored format proposes `Delete` instead of `RemoveElement`. The counter already contains a
     // reset, so `Delete` resets it too.
     let delete = [operation(Action::Delete, None)];
     apply(&mut value, &delete, place(4, ValueType::Counter));

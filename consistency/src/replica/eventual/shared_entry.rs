@@ -1,4 +1,4 @@
-//! Lets the puts of a batch write to one shard share one step, one log entry and one reply, from stored format 5 on.
+//! Lets the puts of a batch write to one shard share one step, one log entry and one reply.
 //!
 //! The request has the form of an atomic write, but its puts are independent, and each has its own request ID
 //! ([`Request::item_sessions`]). Sharing is only a shortcut for the usual case, in which this replica can accept all puts at once. If any
