@@ -396,12 +396,14 @@ impl ConfigurationFollower {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
     #[test]
     fn startup_uses_an_intact_saved_configuration_and_keeps_the_local_residency_settings() {
         let dir = tempfile::tempdir().unwrap();
-        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let topology = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE)
+            .unwrap()
+            .topology;
         let (node, first) = (
             topology.regions[0].nodes[0].name.clone(),
             topology.keyspaces[0].name.clone(),

@@ -255,7 +255,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::settings::TopologySettings;
+    use crate::settings::TopologySpec;
 
     const TOPOLOGY: &str = r#"
         cluster_id = "test"
@@ -265,8 +265,8 @@ mod tests {
     "#;
 
     fn open(path: &Path, now: u64) -> DefaultLevels {
-        let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY).unwrap();
-        let names = Arc::new(Names::new(&topology).unwrap());
+        let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY).unwrap();
+        let names = Arc::new(topology.names().unwrap());
         DefaultLevels::open(names, path.to_owned(), || Hlc(now))
     }
 

@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::settings::TopologySettings;
+use crate::settings::{TopologySettings, TopologySpec};
 use crate::store::directory::replace_file;
 
 const HEADER: &str =
@@ -114,7 +114,9 @@ mod tests {
     fn unreadable_record_prevents_a_new_cluster_until_the_node_replaces_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("members");
-        let file = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let file = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE)
+            .unwrap()
+            .topology;
         for damaged in [&b""[..], b"cluster_id = ", b"\xff"] {
             fs::write(&path, damaged).unwrap();
             let advice = obstacle(&path, &file).unwrap();

@@ -1,8 +1,5 @@
 //! Logging to standard error or a file, with one line of text or JSON per event. Logs never contain keys or values.
 
-use std::fs::File;
-use std::io;
-
 use tracing_subscriber::fmt::MakeWriter;
 
 use crate::settings::{FILTER_ADVICE, LogFormat, parse_filter};
@@ -23,22 +20,15 @@ pub enum TelemetryError {
     Twice,
 }
 
-/// Sets up logging for the whole process, once.
+/// Sets up logging for the whole process, once. `writer` is standard error or a file.
 ///
 /// # Errors
 /// [`TelemetryError`] when the filter is wrong, or logging is set up already.
-pub fn init(format: LogFormat, filter: &str) -> Result<(), TelemetryError> {
-    tracing::subscriber::set_global_default(subscriber(format, filter, io::stderr)?)
-        .map_err(|_| TelemetryError::Twice)
-}
-
-/// Like [`init`], but logs to a file.
-///
-/// # Errors
-/// See [`init`].
-#[doc(hidden)]
-pub fn init_with_file(format: LogFormat, filter: &str, file: File) -> Result<(), TelemetryError> {
-    tracing::subscriber::set_global_default(subscriber(format, filter, file)?)
+pub fn init<W>(format: LogFormat, filter: &str, writer: W) -> Result<(), TelemetryError>
+where
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
+    tracing::subscriber::set_global_default(subscriber(format, filter, writer)?)
         .map_err(|_| TelemetryError::Twice)
 }
 
@@ -68,7 +58,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::io::{self, Write};
     use std::sync::{Arc, Mutex};
 
     use super::*;

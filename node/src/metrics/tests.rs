@@ -12,13 +12,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
 mod reference;
 
 fn metrics() -> Metrics {
-    let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
-    Metrics::new(Arc::new(Names::new(&topology).unwrap()), NodeId(0))
+    let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+    Metrics::new(Arc::new(topology.names().unwrap()), NodeId(0))
 }
 
 /// Records a value in every metric, because a family without series is not exported.

@@ -14,7 +14,7 @@ use hansa_consistency::session::Context;
 use super::*;
 use crate::driver::plain;
 use crate::mutant::holds_unless;
-use crate::settings::{TopologySettings, TopologySpec};
+use crate::settings::TopologySpec;
 use crate::store::{Engine, Options, open};
 
 const HOME: NodeId = NodeId(0);
@@ -34,7 +34,6 @@ pub(crate) fn names() -> Arc<Names> {
           { name = "all", type = "register" },
           { name = "de", type = "register", regions = ["eu"], residency = "restricted", part_of = "all", prefix = "de/" },
         ]"#;
-    assert!(TopologySettings::from_text("t".as_ref(), text).is_err());
     let described = TopologySpec::from_text("t".as_ref(), text).unwrap();
     Arc::new(described.names().unwrap())
 }

@@ -463,11 +463,11 @@ mod tests {
     use super::*;
     use crate::driver::{Budget, BudgetPart, Holder};
     use crate::limits::{CHARGE_BYTES_MAX, TRANSFER_PERIOD};
-    use crate::settings::{Names, TOPOLOGY_EXAMPLE, TopologySettings};
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
     fn metrics() -> Arc<Metrics> {
-        let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
-        let names = Arc::new(Names::new(&topology).unwrap());
+        let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+        let names = Arc::new(topology.names().unwrap());
         Arc::new(Metrics::new(names, NodeId(0)))
     }
 

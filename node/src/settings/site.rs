@@ -236,9 +236,9 @@ fn saved(dir: &Path) -> io::Result<Option<SavedSite>> {
             node: node.name.clone(),
         })
     };
-    match TopologySettings::from_text(&path, &text)
+    match TopologySpec::from_text(&path, &text)
         .ok()
-        .and_then(site)
+        .and_then(|it| site(it.topology))
     {
         Some(site) => Ok(Some(site)),
         None => Err(io::Error::other(

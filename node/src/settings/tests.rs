@@ -15,7 +15,9 @@ mod places;
 mod reference;
 
 fn topology() -> TopologySettings {
-    TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY_EXAMPLE).unwrap()
+    TopologySpec::from_text(Path::new("topology.toml"), TOPOLOGY_EXAMPLE)
+        .unwrap()
+        .topology
 }
 
 /// The error message for the example topology after replacing `from` with `to`.
@@ -25,7 +27,7 @@ fn problem(from: &str, to: &str) -> String {
         "{from} is not in the example"
     );
     let text = TOPOLOGY_EXAMPLE.replacen(from, to, 1);
-    TopologySettings::from_text(Path::new("t.toml"), &text)
+    TopologySpec::from_text(Path::new("t.toml"), &text)
         .unwrap_err()
         .to_string()
 }
@@ -245,11 +247,15 @@ fn a_topology_with_zero_or_seventeen_regions_is_rejected() {
         region.nodes[0].client_address = format!("h{n}:2");
         many.regions.push(region);
     }
-    let problems = many.problems();
+    let problems = many.problems(&[].into());
     assert_eq!(problems.len(), 1, "{problems:?}");
     assert!(problems[0].what.contains("17"));
     many.regions.clear();
-    assert!(many.problems().iter().any(|p| p.field == "regions"));
+    assert!(
+        many.problems(&[].into())
+            .iter()
+            .any(|p| p.field == "regions")
+    );
 }
 
 #[test]
@@ -318,7 +324,7 @@ fn the_digest_covers_the_shared_settings_but_not_the_addresses() {
     for change in changes {
         assert_ne!(same, digest(change));
     }
-    let text = topology().to_text().unwrap();
-    let again = TopologySettings::from_text(Path::new("t"), &text).unwrap();
+    let text = TopologySpec::from(topology()).to_text().unwrap();
+    let again = TopologySpec::from_text(Path::new("t"), &text).unwrap();
     assert_eq!(again.to_text().unwrap(), text);
 }

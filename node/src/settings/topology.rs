@@ -47,7 +47,6 @@ mod values;
 pub(super) mod zones;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use hansa_consistency::limits::{REGIONS_MAX, TTL_MS_MAX, TTL_MS_MIN};
@@ -56,9 +55,8 @@ use hansa_consistency::topology::{Mixing, ValueType};
 use serde::{Deserialize, Serialize};
 
 use self::defaults::{REGIONAL, Stated};
-use self::file::TopologySpec;
 use self::protection::KEYS_TYPE;
-use super::problem::{Problem, SettingsError};
+use super::problem::Problem;
 use super::units::Span;
 use crate::limits::{KEYSPACES_MAX, NAME_BYTES_MAX, NODES_MAX, SHARDS_MAX};
 
@@ -127,59 +125,15 @@ pub struct KeyspaceSettings {
 }
 
 impl TopologySettings {
-    /// Parses and validates the text of a topology file. `path` is used in messages.
-    ///
-    /// # Errors
-    /// [`SettingsError`] with every problem found.
-    pub fn from_text(path: &Path, text: &str) -> Result<TopologySettings, SettingsError> {
-        let TopologySpec {
-            topology,
-            protections,
-            witnesses,
-            zones,
-            regional,
-        } = TopologySpec::from_text(path, text)?;
-        let lost = |name| {
-            let what = format!(
-                "`{name}` has residency, part, encryption, read-only, quorum, witness or zone settings that \
-                `TopologySettings` cannot represent"
-            );
-            Problem::new("", what, "read this file with `TopologySpec::from_text`")
-        };
-        SettingsError::none_of(
-            protections
-                .keys()
-                .chain(&witnesses)
-                .chain(zones.keys())
-                .chain(&regional)
-                .map(lost)
-                .collect(),
-        )?;
-        Ok(topology)
-    }
-
-    /// Formats the topology as the text of a topology file.
-    ///
-    /// # Errors
-    /// The TOML writer's error for values that TOML cannot represent. This cannot happen if [`Self::problems`] is empty.
-    pub fn to_text(&self) -> Result<String, toml::ser::Error> {
-        toml::to_string(self)
-    }
-
     /// Every node, with its region's position.
     pub fn nodes(&self) -> impl Iterator<Item = (usize, &NodeSettings)> {
         let regions = self.regions.iter().enumerate();
         regions.flat_map(|(at, region)| region.nodes.iter().map(move |node| (at, node)))
     }
 
-    /// Validates the topology, and returns all problems.
-    pub fn problems(&self) -> Vec<Problem> {
-        self.problems_with_witnesses(&BTreeSet::new())
-    }
-
-    /// Like `problems`, but allows the regions in `witnesses` to have fewer nodes than the replication factor. A *witness* is a region that
+    /// Returns all problems. The regions in `witnesses` may have fewer nodes than the replication factor. A *witness* is a region that
     /// stores data and votes, but serves no clients.
-    pub(super) fn problems_with_witnesses(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
+    pub(super) fn problems(&self, witnesses: &BTreeSet<String>) -> Vec<Problem> {
         let mut problems = Vec::new();
         problems.extend(name_problem("cluster_id", &self.cluster_id));
         if self.epoch == 0 {

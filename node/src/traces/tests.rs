@@ -18,7 +18,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response};
 
 use super::*;
-use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 
@@ -69,8 +69,8 @@ pub(crate) fn traceparent(flags: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_traced_requests_are_exported_to_the_collector() {
     let (address, mut seen) = collector().await;
-    let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
-    let names = Names::new(&topology).unwrap();
+    let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+    let names = topology.names().unwrap();
     let traces = Traces::to(&address, &names, NodeId(0)).unwrap();
 
     // A context that is not sampled, an invalid context, an empty header and no header.

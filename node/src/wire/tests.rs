@@ -43,7 +43,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
 fn origin() -> Origin {
     Origin {
@@ -945,8 +945,8 @@ fn decoding_error_names_the_missing_or_invalid_field() {
 }
 
 fn names() -> Names {
-    let topology = TopologySettings::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
-    Names::new(&topology).unwrap()
+    let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
+    topology.names().unwrap()
 }
 
 fn at_noon() -> Now {

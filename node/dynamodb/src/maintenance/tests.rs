@@ -7,7 +7,7 @@ use futures_util::future::FutureExt as _;
 use hansa_consistency::transaction::Observed;
 use hansa_node::endpoint::{Endpoint, LocalNode};
 use hansa_node::server::{self, Listeners};
-use hansa_node::settings::{Settings, TopologySettings};
+use hansa_node::settings::{Settings, TopologySpec};
 use hansa_node::store::Engine;
 use hansa_proto::v1::Level;
 use tokio::time::{sleep, timeout};
@@ -78,7 +78,9 @@ async fn slow_job(node: &LocalNode) -> Result<Duration> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_that_outlasts_a_request_renews_its_reservation_and_delays_its_next_run() {
     let dir = tempfile::tempdir().unwrap();
-    let topology = TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY).unwrap();
+    let topology = TopologySpec::from_text(Path::new("topology.toml"), TOPOLOGY)
+        .unwrap()
+        .topology;
     let mut settings = Settings::new("only", dir.path().to_owned(), topology).unwrap();
     settings.listen = "127.0.0.1:0".parse().unwrap();
     settings.peer_listen = settings.listen;

@@ -158,11 +158,13 @@ mod tests {
     use hansa_consistency::key::{KeyspaceId, Row};
 
     use super::*;
-    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySettings};
+    use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
     #[test]
     fn hot_key_is_found_among_many_keys_and_expires_with_its_window() {
-        let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+        let topology = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE)
+            .unwrap()
+            .topology;
         let names = Names::new(&topology).unwrap();
         let began = Instant::now();
         let hot = HotKeys::new(began);
@@ -199,7 +201,9 @@ mod tests {
         let text = format!(
             "{TOPOLOGY_EXAMPLE}\n[[keyspaces]]\nname = \"{CATALOG}\"\ntype = \"register\"\n"
         );
-        let topology = TopologySettings::from_text("t".as_ref(), &text).unwrap();
+        let topology = TopologySpec::from_text("t".as_ref(), &text)
+            .unwrap()
+            .topology;
         let names = Names::new(&topology).unwrap();
         let began = Instant::now();
         let hot = HotKeys::new(began);

@@ -346,7 +346,7 @@ impl TopologySpec {
 
     /// Validates the topology, and returns all problems.
     pub fn problems(&self) -> Vec<Problem> {
-        let mut problems = self.topology.problems_with_witnesses(&self.witnesses);
+        let mut problems = self.topology.problems(&self.witnesses);
         problems.extend(protection::problems(&self.topology, &self.protections));
         problems.extend(zones::problems(&self.topology, &self.zones));
         problems.extend(super::regional::problems(self));

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use hansa_node::server::{self, Listeners, ServeError};
-use hansa_node::settings::{Settings, TopologySettings};
+use hansa_node::settings::{Settings, TopologySpec};
 use hansa_node::store::Engine;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::get_reply::Content;
@@ -34,7 +34,9 @@ pub(crate) type Running = (oneshot::Sender<()>, JoinHandle<Result<(), ServeError
 
 /// The settings of one of the [`KEPT`] nodes, whose data directories are in `dir`. All nodes have fixed ports on `host`.
 pub(crate) fn settings(dir: &Path, engine: Engine, host: &str, node: usize) -> Settings {
-    let topology = TopologySettings::from_text(Path::new("topology.toml"), TOPOLOGY).unwrap();
+    let topology = TopologySpec::from_text(Path::new("topology.toml"), TOPOLOGY)
+        .unwrap()
+        .topology;
     let mut settings = Settings::new(KEPT[node], dir.join(KEPT[node]), topology).unwrap();
     let peer_address = |node: usize| format!("{host}:{}", 21901 + node);
     settings.listen = format!("{host}:{}", 21911 + node).parse().unwrap();

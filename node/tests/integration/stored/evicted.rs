@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use hansa_node::settings::{Settings, TopologySettings};
+use hansa_node::settings::{Settings, TopologySpec};
 use hansa_node::store::Engine;
 use hansa_proto::v1::admin_client::AdminClient;
 use hansa_proto::v1::cluster_client::ClusterClient;
@@ -184,7 +184,7 @@ impl Cluster<'_> {
 
     async fn start(&mut self, node: usize) {
         self.stop(node).await;
-        let topology = TopologySettings::from_text(Path::new("t"), &self.file(node == NEW));
+        let topology = TopologySpec::from_text(Path::new("t"), &self.file(node == NEW));
         let (name, peer) = (NODES[node], format!("{}:{}", self.host, 21921 + node));
         let mut settings = Settings::new(name, self.dir.join(name), topology.unwrap()).unwrap();
         settings.listen = self.at(node).parse().unwrap();

@@ -223,7 +223,7 @@ fn bind(args: &DevArgs, files: &Files) -> anyhow::Result<BoundNode> {
 fn start_log(settings: &Settings, path: &Path) -> anyhow::Result<()> {
     let opened = File::options().create(true).append(true).open(path);
     let file = opened.with_context(|| format!("cannot write the log file {}", path.display()))?;
-    telemetry::init_with_file(settings.log_format, &settings.log_level, file)?;
+    telemetry::init(settings.log_format, &settings.log_level, file)?;
     Ok(())
 }
 

@@ -62,7 +62,7 @@ pub(crate) async fn run(args: ServeArgs) -> Result<Code, Failure> {
     // Read the settings only once, because the settings file may be a pipe.
     let sources = sources(&args.node)?;
     let mut settings = load(sources.clone())?;
-    hansa_node::telemetry::init(settings.log_format, &settings.log_level)
+    hansa_node::telemetry::init(settings.log_format, &settings.log_level, std::io::stderr)
         .map_err(|error| Failure::local(error.to_string()))?;
     #[cfg(feature = "mutants")]
     hansa_node::mutant::warn();

@@ -10,7 +10,7 @@ use hansa_consistency::version::{Ballot, Dot, Origin, Stamp, Tag};
 
 use super::*;
 use crate::limits::PAGE_BYTES_MAX;
-use crate::settings::{Names, TOPOLOGY_EXAMPLE, TopologySettings};
+use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 use crate::store::{Engine, Options, Store, open};
 
 const HOME: ClusterId = ClusterId(u64::MAX);
@@ -86,8 +86,8 @@ fn pages(store: &dyn Store) -> Result<Vec<v1::ShardPage>, StoreError> {
 
 /// Decodes a page for the named keyspace of the example topology.
 fn rows_in(keyspace: &str, page: &Bytes) -> Result<(ClusterId, Vec<(Row, State)>), Failure> {
-    let topology = TopologySettings::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
-    let names = Names::new(&topology).unwrap();
+    let topology = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE).unwrap();
+    let names = topology.names().unwrap();
     let (_, policy, _) = names.keyspace(keyspace).unwrap();
     rows_of(wire::target(&names, keyspace).unwrap(), policy, page)
 }

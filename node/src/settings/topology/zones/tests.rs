@@ -57,8 +57,6 @@ fn zones_in_a_file_group_the_nodes_and_survive_printing_and_parsing() {
         [&[NodeId(3)][..], &[NodeId(1)], &[NodeId(0), NodeId(2)]]
     );
     assert_eq!(names.zone(NodeId(3)), Some("z"));
-    let error = TopologySettings::from_text("t".as_ref(), &text).unwrap_err();
-    assert!(error.to_string().contains("cannot represent"), "{error}");
     assert!(!zoned("").to_editable_text().unwrap().contains("zone"));
 }
 
