@@ -292,13 +292,11 @@ impl Failure {
     }
 
     /// For `CURSOR_TOO_OLD`, the Unix time in milliseconds at which the history begins.
-    #[doc(hidden)]
     pub fn history_start_ms(&self) -> Option<u64> {
         self.details.as_ref()?.history_start_ms
     }
 
     /// The items that made a transaction fail.
-    #[doc(hidden)]
     pub fn failed_items(&self) -> &[v1::FailedItem] {
         self.details.as_ref().map_or(&[], |it| &it.failed_items)
     }
@@ -490,13 +488,11 @@ impl Failure {
     }
 
     /// The typed form of the field `reason`.
-    #[doc(hidden)]
     pub fn kind(&self) -> FailureKind {
         self.kind
     }
 
     /// Whether clients see the failure under the name of this reason.
-    #[doc(hidden)]
     pub fn has_reason(&self, reason: Reason) -> bool {
         self.kind == FailureKind::from(reason)
     }
@@ -602,7 +598,6 @@ impl Failure {
     }
 
     /// Removes the row's current contents from a failed condition, and returns them.
-    #[doc(hidden)]
     pub fn take_current(&mut self) -> Option<v1::BatchRow> {
         Arc::make_mut(self.details.as_mut()?).current.take()
     }

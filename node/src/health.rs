@@ -28,7 +28,6 @@ use hansa_proto::v1::{KeyspaceStatus, Standing, StatusReply};
 
 use self::membership::{NodesByName, reaches_majority};
 
-#[doc(hidden)]
 pub use self::durations::{readable_difference, readable_duration};
 pub(crate) use self::hub::{HubProblems, SITE_ID_PREFIX, is_site_id};
 pub use self::membership::{Membership, Role};

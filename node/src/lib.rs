@@ -129,7 +129,6 @@ mod peers;
 pub mod permissions;
 pub mod provider;
 pub mod residency;
-#[doc(hidden)]
 pub mod salvage;
 mod scrub;
 pub mod server;

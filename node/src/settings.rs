@@ -55,7 +55,6 @@ pub use self::http::HttpSettings;
 pub(crate) use self::live::{Derived, LiveNames};
 pub use self::node::Settings;
 pub use self::problem::{Place, Problem, SettingsError};
-#[doc(hidden)]
 pub use self::site::HubSettings;
 pub use self::source::{Origin, Partial};
 pub use self::storage::StorageSettings;
@@ -72,7 +71,6 @@ pub use self::topology::history::History;
 pub use self::topology::names::{KeyspaceNames, Names, NodeNames};
 pub(crate) use self::topology::numbers::Reuse;
 pub use self::topology::protection::{KEYS_TYPE, Protection, Protections};
-#[doc(hidden)]
 pub use self::topology::requested::{KEEP_UNLISTED, RequestedTopology, UNDROP};
 pub use self::topology::zones::Zones;
 pub use self::topology::{

@@ -87,7 +87,6 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub keyspace_numbers: BTreeMap<String, u32>,
     /// The restores of each keyspace that has been restored, newest first.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restores: BTreeMap<String, Vec<SavedRestore>>,
 }

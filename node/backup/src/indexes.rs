@@ -170,7 +170,6 @@ pub fn has_running_check(listed: &[IndexInfo], keyspaces: &[String]) -> bool {
 }
 
 /// Follows the builds of restored indexes. A build can take any time, so a restore waits for as long as one advances.
-#[doc(hidden)]
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Builds {

@@ -20,20 +20,16 @@
 //! 12. `tables`: the catalog of DynamoDB tables.
 
 pub mod cipher;
-#[doc(hidden)]
 pub mod counts;
-#[doc(hidden)]
 pub mod earlier;
 pub mod encryption;
 pub mod format;
 pub mod indexes;
 pub mod log;
 pub mod page;
-#[doc(hidden)]
 pub mod predecessor;
 pub mod provider;
 pub mod selection;
 pub mod subjects;
-#[doc(hidden)]
 pub mod tables;
 pub mod undecided;

@@ -88,7 +88,6 @@ pub fn rows(page: &Bytes) -> Result<(ClusterId, Vec<(RowParts, State)>), DecodeE
 ///
 /// # Errors
 /// If the page cannot be decoded.
-#[doc(hidden)]
 pub fn newest_write_ms(page: &Bytes) -> Result<u64, DecodeError> {
     let (_, rows) = rows(page)?;
     let times = rows.iter().map(|(_, state)| state.written_ms());
@@ -99,7 +98,6 @@ pub fn newest_write_ms(page: &Bytes) -> Result<u64, DecodeError> {
 ///
 /// # Errors
 /// If the page cannot be decoded.
-#[doc(hidden)]
 pub fn shifted_back(page: &Bytes, shift_ms: u64) -> Result<ShardPage, DecodeError> {
     let (cluster, rows) = rows(page)?;
     let mut shifted = PageBuilder::new(cluster);

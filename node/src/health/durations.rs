@@ -8,7 +8,6 @@ const DAY: f64 = 24.0 * HOUR;
 const YEAR: f64 = 365.25 * DAY;
 
 /// Formats a duration approximately, in the largest unit of which it has at least two.
-#[doc(hidden)]
 pub fn readable_duration(duration: Duration) -> String {
     match duration.as_secs_f64() {
         seconds if seconds < 10.0 => format!("{seconds:.1} seconds"),
@@ -21,7 +20,6 @@ pub fn readable_duration(duration: Duration) -> String {
 }
 
 /// Formats the size of a difference in milliseconds, without its sign.
-#[doc(hidden)]
 pub fn readable_difference(ms: i64) -> String {
     readable_duration(Duration::from_millis(ms.unsigned_abs()))
 }

@@ -203,7 +203,6 @@ fn summary(fields: &Fields) -> String {
 
 impl Change {
     /// The path of the entry or field that differs.
-    #[doc(hidden)]
     pub fn path(&self) -> &str {
         &self.path
     }

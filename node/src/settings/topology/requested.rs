@@ -12,7 +12,6 @@ use super::tree;
 use crate::settings::{Change, KeyspaceSettings, NodePool, Problem, SettingsError, TopologySpec};
 
 /// The override without which a node of stored format 6 drops the keyspaces that a file does not list. Other nodes ignore it.
-#[doc(hidden)]
 pub const KEEP_UNLISTED: &str = "keep_unlisted_keyspaces=true";
 
 /// The start of the override that undoes the drop of the keyspace whose name follows. A node of stored format 6 rejects it, whereas it
@@ -20,7 +19,6 @@ pub const KEEP_UNLISTED: &str = "keep_unlisted_keyspaces=true";
 pub const UNDROP: &str = "undrop=";
 
 /// The result of [`NodePool::requested`].
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RequestedTopology {
@@ -50,7 +48,6 @@ impl NodePool {
     ///
     /// # Errors
     /// [`SettingsError`] if the file, an override or the result is invalid, or if the file's edits cannot be told from later changes.
-    #[doc(hidden)]
     pub fn requested(
         &self,
         running: &TopologySpec,
@@ -85,7 +82,6 @@ impl NodePool {
 
 impl TopologySpec {
     /// Whether the topology lists this keyspace.
-    #[doc(hidden)]
     pub fn has_keyspace(&self, name: &str) -> bool {
         self.keyspace(name).is_some()
     }
