@@ -74,19 +74,7 @@ const READ_ONLY: u64 = 1 << 8;
 /// Set in the encoded value type of a regional keyspace.
 const REGIONAL: u8 = 1 << 7;
 
-/// The first stored format in which a cluster can have a configuration.
-pub const FORMAT_CONFIGURED: u8 = 2;
-
-/// The stored format that version 0.2.0 introduces. A node uses its records and messages only after all nodes can read them.
-pub const FORMAT_3: u8 = 3;
-
-/// The stored format that version 0.3.0 introduces.
-pub const FORMAT_4: u8 = 4;
-
-/// The stored format that version 0.4.0 introduces.
-pub const FORMAT_5: u8 = 5;
-
-/// The stored format that version 0.5.0 introduces.
+/// The stored format that version 0.5.0 introduces. It is the oldest format in which a node runs.
 pub const FORMAT_6: u8 = 6;
 
 /// The stored format that version 0.6.0 introduces.

@@ -27,7 +27,7 @@ use crate::value::{Seen, State};
 pub use crate::found::{Found, ScannedRow};
 pub use change_level::ChangeLevel;
 pub use parts::{Applied, Level, Path, Receipt, usage, usage_of_field};
-pub use refusal::{KEYSPACE_LOST, Reason, Refusal};
+pub use refusal::{Reason, Refusal};
 
 /// An operation on one row or on a range of rows.
 #[derive(Clone, PartialEq, Eq, Debug)]

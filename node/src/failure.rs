@@ -81,7 +81,7 @@ fn fit_failed_items(mut items: Vec<v1::FailedItem>, bytes_max: usize) -> v1::Fai
 pub struct Failure {
     code: Code,
     kind: FailureKind,
-    /// The core's reason, if it is a cause that clients see under [another name](Reason::released).
+    /// The core's reason, if it is a cause that clients see under [another name](Reason::for_clients).
     internal_cause: Option<Reason>,
     /// The machine-readable reason, such as `OVERLOADED`. It does not change between versions.
     pub reason: &'static str,
@@ -534,7 +534,7 @@ impl Failure {
 
     /// Converts an error of the core.
     pub(crate) fn from_refusal(cluster: ClusterId, refusal: Refusal) -> Failure {
-        let internal_cause = Some(refusal.reason).filter(|it| *it != it.released());
+        let internal_cause = Some(refusal.reason).filter(|it| *it != it.for_clients());
         let refusal = issued_ahead::as_temporary(refusal);
         let (code, retry_after) = code_and_delay(refusal.reason);
         let is_lost = refusal.reason == Reason::KeyspaceLost;

@@ -39,8 +39,6 @@ pub struct Clear {
     value_type: ValueType,
     /// The request from which every listing and deletion copies its options, such as the level and the deadline.
     template: Request,
-    /// The level of the listings.
-    listing_level: Level,
     /// Any row under the partition key that is being cleared.
     key: Row,
     /// The storage key at which the next listing starts, or `None` after the last page.
@@ -90,7 +88,6 @@ impl Clear {
                 Level::Strong => STRONG_PAGE_ROWS,
                 Level::Eventual | Level::Session => SCAN_ROWS_MAX,
             },
-            listing_level: template.level,
             template,
             key,
             next: Some(prefix),
@@ -110,16 +107,6 @@ impl Clear {
             rules,
             ..self
         }
-    }
-
-    /// Lists the rows at level `session` at most, for a cluster that has no strong scans yet. The summary then has that level too, because
-    /// the clear can miss strong writes.
-    #[must_use]
-    pub fn without_strong_scans(mut self) -> Clear {
-        if self.value_type != ValueType::Bundle {
-            self.listing_level = self.listing_level.min(Level::Session);
-        }
-        self
     }
 
     /// Skips to the [`position`](Clear::position) at which an earlier clear stopped. Returns `false` if the position is outside the
@@ -150,8 +137,8 @@ impl Clear {
             }
         };
         let level = match self.rules.broken(Mutant::StrongClearListsLocally) {
-            true => self.listing_level.min(Level::Session),
-            false => self.listing_level,
+            true => self.template.level.min(Level::Session),
+            false => self.template.level,
         };
         Some(Request {
             level,
@@ -251,7 +238,7 @@ impl Clear {
             receipt: reply.receipt.clone(),
         });
         summary.join(reply);
-        summary.level = self.listing_level;
+        summary.level = self.template.level;
         let trips = &mut summary.receipt.wan_round_trips;
         *trips = (*trips).max(reply.receipt.wan_round_trips);
     }

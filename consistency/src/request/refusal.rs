@@ -5,15 +5,10 @@ use bytes::Bytes;
 use crate::request::Applied;
 use crate::session::Context;
 
-/// The message of the error for a shard whose only voter lost its data. It must not change, because the released `Refusal` has
-/// no other way to express that cause.
-pub const KEYSPACE_LOST: &str = "the keyspace lost data that no other node can restore, because it had only one voting \
-    replica; nothing was applied. Run `hansa check` for the steps that make the keyspace available again";
-
 /// The reason for an error. The names are stable, because clients branch on them.
 ///
-/// Some variants are *causes*: special cases of a released reason that a node handles differently, but that clients see as that reason.
-/// [`Reason::released`] maps them. Code that must recognize an error needs a cause, because a message can change in any release.
+/// Some variants are *causes*: special cases of another reason that a node handles differently, but that clients see as that reason.
+/// [`Reason::for_clients`] maps them. Code that must recognize an error needs a cause, because a message can change in any release.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Reason {
     /// The keyspace is not in the topology.
@@ -131,8 +126,8 @@ impl Reason {
         )
     }
 
-    /// The reason that clients see. Only a cause differs from its released reason.
-    pub fn released(self) -> Reason {
+    /// The reason that clients see. Only a cause differs from it.
+    pub fn for_clients(self) -> Reason {
         match self {
             Reason::KeyspaceLost => Reason::Damaged,
             Reason::IssuedAhead => Reason::Invalid,
@@ -142,7 +137,7 @@ impl Reason {
         }
     }
 
-    /// Returns the released reason with this name.
+    /// Returns the reason that clients see under this name.
     pub fn from_name(name: &str) -> Option<Reason> {
         Reason::ALL.into_iter().find(|it| it.name() == name)
     }

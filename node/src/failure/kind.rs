@@ -8,7 +8,7 @@ macro_rules! kinds {
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[non_exhaustive]
         pub enum FailureKind {
-            /// A reason of the core. It is always a [released](Reason::released) reason.
+            /// A reason of the core. It is always one [that clients see](Reason::for_clients).
             Core(Reason),
             $(#[doc = concat!("The reason `", $name, "`.")] $variant,)*
         }
@@ -59,6 +59,6 @@ kinds! {
 
 impl From<Reason> for FailureKind {
     fn from(reason: Reason) -> FailureKind {
-        FailureKind::Core(reason.released())
+        FailureKind::Core(reason.for_clients())
     }
 }

@@ -1,4 +1,4 @@
-//! Converts the *cause* of an error between nodes: the special case of its [reason](Reason::released) that the receiver acts on.
+//! Converts the *cause* of an error between nodes: the special case of its [reason](Reason::for_clients) that the receiver acts on.
 
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::request::Reason;
@@ -25,7 +25,7 @@ pub(super) fn cause_to(reason: Reason) -> i32 {
 /// Decodes the reason of an error. Returns `None` for an unknown name.
 pub(super) fn reason_from(name: &str, cause: Option<i32>) -> Option<Reason> {
     let general = Reason::from_name(name)?;
-    let mut candidates = CAUSES.iter().filter(|it| it.0.released() == general);
+    let mut candidates = CAUSES.iter().filter(|it| it.0.for_clients() == general);
     let found = candidates.find(|it| Some(it.1.into()) == cause);
     Some(found.map_or(general, |it| it.0))
 }

@@ -696,7 +696,7 @@ impl Replica {
         {
             return;
         }
-        let is_not_there = |it: &Refusal| it.reason.released() == Reason::NotHere;
+        let is_not_there = |it: &Refusal| it.reason.for_clients() == Reason::NotHere;
         if self.note_shutdown(from, &result)
             || (result.as_ref().is_err_and(is_not_there) && self.has_stopped_serving(id, from))
         {

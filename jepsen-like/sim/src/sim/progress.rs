@@ -69,7 +69,7 @@ enum AttemptId {
 /// Whether an error is the result of the request itself, so that no available cluster would have avoided it.
 fn is_caused_by_request(reason: Reason) -> bool {
     matches!(
-        reason.released(),
+        reason.for_clients(),
         Reason::ConditionFailed
             | Reason::NotUnique
             | Reason::Overflow

@@ -89,7 +89,7 @@ impl Sdk {
             return false;
         };
         self.issued = self.issued.max(time);
-        refusal.reason.released() == Reason::Invalid && self.set_back_if_ahead(time)
+        refusal.reason.for_clients() == Reason::Invalid && self.set_back_if_ahead(time)
     }
 
     /// Takes the time from a reply or an error. `node` is `None` if the node has left the cluster.
@@ -151,7 +151,7 @@ pub(super) fn failover_node(
     request: &Request,
     reason: Reason,
 ) -> Option<NodeId> {
-    let leaves_region = match reason.released() {
+    let leaves_region = match reason.for_clients() {
         Reason::Overloaded => return Some(from.id),
         Reason::QuorumUnreachable if request.ack_regions == 0 => true,
         Reason::NotHere

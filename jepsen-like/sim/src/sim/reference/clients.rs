@@ -52,7 +52,7 @@ const MISSED_PERMILLE: u64 = 300;
 fn is_unexpected(world: &World, refusal: &Refusal) -> bool {
     let is_excused = refusal.reason == Reason::IssuedAhead
         || (world.profile.move_us > 0 && refusal.message.contains("ack_regions"));
-    UNEXPECTED_ERRORS.contains(&refusal.reason.released()) && !is_excused
+    UNEXPECTED_ERRORS.contains(&refusal.reason.for_clients()) && !is_excused
 }
 
 #[derive(Debug)]

@@ -19,7 +19,7 @@ use crate::replica::Replica;
 use crate::replica::shard::Shard;
 use crate::replica::step::Step;
 use crate::replica::stored::read_named;
-use crate::request::{KEYSPACE_LOST, Level, Reason, Refusal, Request};
+use crate::request::{Level, Reason, Refusal, Request};
 use crate::version::Origin;
 
 /// The shards that are recorded as unrecoverable. For each shard, a flag shows whether any data of its keyspace survived.
@@ -56,7 +56,9 @@ impl UnrecoverableShards {
 }
 
 fn keyspace_lost() -> Refusal {
-    Refusal::not_applied(Reason::KeyspaceLost, KEYSPACE_LOST)
+    let message = "the keyspace lost data that no other node can restore, because it had only one voting replica; nothing was \
+        applied. Run `hansa check` for the steps that make the keyspace available again";
+    Refusal::not_applied(Reason::KeyspaceLost, message)
 }
 
 impl Replica {
