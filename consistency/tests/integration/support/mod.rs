@@ -12,6 +12,7 @@
 //! | `barriers.rs` | The catalog of unique indexes, and commands for barriers and unchecked rows |
 //! | `ranges.rs` | Scans, index queries and clears |
 //! | `steps.rs` | Commands for batch sizes and background tasks |
+//! | `migration.rs` | Commands that build stores of format 1 |
 //! | `readers.rs` | The `changes` command |
 //! | `transactions.rs` | Commands for transactions |
 //! | `cluster.rs` | The nodes, and the loop that advances time |
@@ -30,6 +31,7 @@ mod configure;
 mod disk;
 mod durable_disk;
 mod indexes;
+mod migration;
 mod play;
 pub(crate) mod post;
 mod processes;

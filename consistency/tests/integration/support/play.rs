@@ -65,6 +65,7 @@
 //! repairs NODE                             prints the results of the comparisons for each peer
 //! show NODE KEY                            prints the row as the node stores it; sets: KEY ELEMENT
 //! changes, replay, damage_entry            see `readers.rs`
+//! format1, rosters                         see `migration.rs`
 //! conflicts NODE                           prints the node's conflict log
 //! logs NODE KEYSPACE                       prints how many logs of each writer the node knows
 //! stored NODE                              prints the bytes of the node's log entries, and of its other records
@@ -198,6 +199,7 @@ impl Play {
             "cluster" => self.start_over(&words),
             "propose" | "levels" | "configurations" | "found" | "move" | "join" | "stages"
             | "absences" | "until" => super::configure::run(&mut self.cluster, self.size, &words),
+            "format1" | "rosters" => super::migration::run(&mut self.cluster, self.size, &words),
             "tick" => self.tick(words::duration(words.at(1))),
             "cut" | "down" | "isolate" | "heal" => self.connect(&words),
             "hold" | "unhold" | "held" | "deliver" | "drop" | "repeat" | "release" => {
