@@ -35,7 +35,7 @@
 //! # Invariants
 //!
 //! - Only the driver thread passes events to the core.
-//! - A reply or message that depends on a write leaves the node only after that write is durable ([`driver`]).
+//! - A reply or message that depends on a write leaves the node only after that write is durable (`driver.rs`).
 //! - A node serves nothing until it has checked its data directory for damaged metadata and lost data ([`open`]).
 //! - Every client request for data passes through `Service::serve`, whatever its transport. The DynamoDB endpoint applies the same
 //!   rules through `service/request/endpoint.rs`.
