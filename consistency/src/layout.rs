@@ -220,19 +220,9 @@ pub fn roster_of(of: &ReplicaSet) -> Bytes {
     named(&[ROSTER, &set(&of.nodes, of.generation)])
 }
 
-/// Like [`roster_of`], for a replica set of generation 0, which is a set that rebalancing has not replaced.
-pub fn roster(nodes: &[NodeId]) -> Bytes {
-    named(&[ROSTER, &set(nodes, 0)])
-}
-
 /// The key of this node's votes on a replica set's rosters.
 pub fn fence_of(of: &ReplicaSet) -> Bytes {
     named(&[FENCE, &set(&of.nodes, of.generation)])
-}
-
-/// Like [`fence_of`], for a replica set that rebalancing has not replaced (generation 0).
-pub fn fence(nodes: &[NodeId]) -> Bytes {
-    named(&[FENCE, &set(nodes, 0)])
 }
 
 /// The key of the record that holds the positions of one origin's logs in these shards.

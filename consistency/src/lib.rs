@@ -57,7 +57,7 @@
 //! | [`index`] | Secondary indexes |
 //! | [`sites`], [`site_rows`] | The protocol of edge sites, and the rows that it exchanges |
 //! | [`configuration`] | Versioned cluster metadata and rebalancing |
-//! | [`roster`] | The lists of a region's replicas that may write, which only the first on-disk format uses |
+//! | [`roster`] | The lists of a region's replicas that may write, which precede seals |
 //! | [`eviction`] | Records of regions that tombstone collection no longer waits for |
 //! | [`gap`] | Time ranges in which a region lost writes |
 //! | [`tombstone`] | Messages of tombstone collection |
