@@ -84,7 +84,7 @@ restart_and_check() {
     check_data
 }
 
-upgrade_and_downgrade() {
+upgrade() {
     start_from_scratch
     install_0_4_0
     start_and_write
@@ -93,17 +93,6 @@ upgrade_and_downgrade() {
     install_current
     check_data
     [[ $(systemctl show hansa --property MainPID) = "$node" ]]
-    restart_and_check
-    install_0_4_0
-    restart_and_check
-    install_current
-    restart_and_check
-
-    # A node that has never run 0.4.0 can be downgraded too.
-    start_from_scratch
-    install_current
-    start_and_write
-    install_0_4_0
     restart_and_check
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots systemd in a container, and tests how the units treat their directories: on a data disk, with a late disk or address, and
-# through an upgrade from 0.4.0, a reboot and a downgrade. The container has this machine's /usr, read-only, and no network.
+# through an upgrade from 0.4.0 and a reboot. The container has this machine's /usr, read-only, and no network.
 #
 #   deploy/test-units.sh --binary target/debug/hansa [--sink-binary FILE] [--require]
 #
@@ -93,7 +93,7 @@ UNIT
     say "$1: ok"
 }
 
-boot upgrade_and_downgrade
+boot upgrade
 boot upgrade_on_private_disk
 boot reboot_after_upgrade
 boot data_disk

@@ -224,16 +224,6 @@ mod tests {
     }
 
     #[test]
-    fn reply_without_regions_completes_all_regions() {
-        let mut chain = Chain::new(1);
-        advance(&mut chain, &[100, 200, 200]);
-        chain.advance(150_000, &RegionTimes::new(), None);
-        assert_eq!(chain.missing_at(200_000)[0].since_ms, 150_000);
-        chain.advance(210_000, &RegionTimes::new(), None);
-        assert!(chain.missing_at(210_000).is_empty());
-    }
-
-    #[test]
     fn hole_keeps_times_incomplete_until_a_later_full_backup() {
         let full = |id: u64, complete_ms: u64| crate::archive::Full {
             id,

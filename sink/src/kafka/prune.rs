@@ -78,8 +78,8 @@ impl fmt::Display for Unreadable {
 
 impl std::error::Error for Unreadable {}
 
-/// Whether the sink only warns about a failure to prune. Earlier releases did not read the topic, so a configuration that does not
-/// request pruning must keep working with a Kafka user that may only write.
+/// Whether the sink only warns about a failure to prune. A configuration that does not request pruning must work with
+/// a Kafka user that may only write.
 fn is_tolerated(error: &anyhow::Error, prune: Option<bool>) -> bool {
     prune.is_none() && error.is::<Unreadable>()
 }

@@ -77,7 +77,7 @@ pub(crate) struct NodeArgs {
     /// unsent writes of an edge site [env: HANSA_HISTORY_BYTES] [default: auto]
     #[arg(long, value_name = "SIZE")]
     history_bytes: Option<String>,
-    /// Highest format version to write: a number, or newest. Set it to the older format during an upgrade to keep a
+    /// Highest stored format to write: 6, 7 or newest. Set it to the older format during an upgrade to keep a
     /// downgrade possible [env: HANSA_FORMAT_MAX] [default: newest]
     #[arg(long, value_name = "FORMAT")]
     format_max: Option<String>,
