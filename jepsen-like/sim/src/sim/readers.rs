@@ -238,11 +238,6 @@ impl Readers {
         }
     }
 
-    /// Allows every node's history to lack the entries up to a clock value.
-    pub fn history_begins(&mut self, hlc: Hlc) {
-        self.history.allow_everywhere(hlc);
-    }
-
     /// Checks R6 and R11 for one keyspace at one node.
     fn probe_history(&mut self, world: &Surroundings<'_>, id: NodeId, keyspace: KeyspaceId) {
         if let Some((node, resolved)) = world.some_shards(id, keyspace, ChangeLevel::Eventual) {

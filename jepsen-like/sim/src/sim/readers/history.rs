@@ -23,8 +23,6 @@ pub(super) const MARGIN_MS: u64 = 50;
 /// The reasons for which a node's history may lack entries.
 #[derive(Debug, Default)]
 pub(in crate::sim) struct HistoryBound {
-    /// Every node's history may lack the entries up to this time.
-    everywhere: Hlc,
     /// The time of the newest copy of rows that replaced log entries, by receiver and keyspace.
     copied: BTreeMap<(NodeId, KeyspaceId), Hlc>,
     /// The newest of those times.
@@ -76,10 +74,6 @@ fn is_in_last_stage(node: &Node) -> bool {
 }
 
 impl HistoryBound {
-    pub(super) fn allow_everywhere(&mut self, hlc: Hlc) {
-        self.everywhere = self.everywhere.max(hlc);
-    }
-
     /// A node has copied rows instead of the log entries up to this time.
     pub(in crate::sim) fn rows_copied(&mut self, node: NodeId, keyspace: KeyspaceId, hlc: Hlc) {
         let known = self.copied.entry((node, keyspace)).or_default();
@@ -173,7 +167,7 @@ impl HistoryBound {
     /// The time up to which a node's history of a keyspace may lack entries.
     pub(super) fn allowed(&self, node: &Node, keyspace: KeyspaceId, now_us: u64) -> Hlc {
         let own = self.copied.get(&(node.id, keyspace)).copied();
-        let mut begin = own.unwrap_or_default().max(self.everywhere);
+        let mut begin = own.unwrap_or_default();
         // A new replica gets only the history that the old replicas have.
         if self.moved_at > Hlc::ZERO {
             begin = begin.max(self.copied_anywhere);
@@ -188,7 +182,7 @@ impl HistoryBound {
     pub(super) fn latest(&self, nodes: &BTreeMap<NodeId, Node>, now_us: u64) -> Hlc {
         let copies = self.copied_anywhere.max(self.moved_at);
         let expired = nodes.values().map(|it| self.expired(it, now_us));
-        expired.fold(self.everywhere.max(copies), Ord::max)
+        expired.fold(copies, Ord::max)
     }
 
     /// The latest time at which a node may claim that its store began empty.
