@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::clock::{Hlc, Now};
+use crate::clock::{ClockReport, Hlc, Now};
 use crate::codec::Encode;
 use crate::key::{NodeId, OpId, RegionId, Row, ShardId};
 use crate::layout;
@@ -179,8 +179,11 @@ pub fn assume_equal_clocks(replica: &mut Replica, now: Now) {
     let time = HeartbeatTime {
         clock_ms: now.wall_ms,
         agreed_ms: 0,
-        hlc_ms: now.wall_ms,
-        report: None,
+        report: ClockReport {
+            wall_ms: now.wall_ms,
+            is_established: true,
+            jump: None,
+        },
     };
     for peer in replica.peers.keys() {
         replica
