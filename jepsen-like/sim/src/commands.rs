@@ -19,7 +19,7 @@ use crate::matrix::is_led_to;
 use crate::model::{self, ModelOptions};
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
-use crate::sim::{self, Reports, Run, indexes, transactions};
+use crate::sim::{self, Reports, Run, indexes, rare, transactions};
 
 pub mod matrix;
 #[cfg(feature = "mutants")]
@@ -71,6 +71,8 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Sequences), 10),
     (None, Some(Focus::Sites), 2),
     (None, Some(Focus::Failover), 5),
+    (None, Some(Focus::Queues), 5),
+    (None, Some(Focus::Ties), 10),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -173,7 +175,13 @@ pub(crate) fn sim(
     let all = all_series(seeds, focus);
     for series in &all {
         let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
+        // The minimums hold for the shapes that a focus selects.
+        let focus = series.focus.filter(|_| series.seeds.shape.is_none());
+        let mut rare = focus.and_then(rare::Totals::of);
         for (run, reports) in parallel::in_parallel(*first, *count, runner(series)?) {
+            if let Some(rare) = &mut rare {
+                rare.add(&reports);
+            }
             totals.add(&run);
             totals.coverage.merge(&reports.coverage);
             match (&reports.indexes, &reports.transactions) {
@@ -201,6 +209,7 @@ pub(crate) fn sim(
                 kept = Some((run, reports));
             }
         }
+        totals.rare.extend(rare);
         if all.len() > 1 {
             let seconds = series_begun.elapsed().as_secs_f64();
             println!("{seconds:>6.1} s  --seeds {count}{}", series.options());
@@ -318,6 +327,7 @@ struct Totals {
     unique: transactions::Counts,
     unique_creation: transactions::Counts,
     coverage: sim::options::Coverage,
+    rare: Vec<rare::Totals>,
 }
 
 impl Totals {
@@ -361,7 +371,8 @@ impl Totals {
             self.unique.shortfalls(),
             self.unique_creation.shortfalls(),
         ];
-        named.chain(shortfalls.concat()).collect()
+        let rare = self.rare.iter().flat_map(rare::Totals::shortfalls);
+        named.chain(shortfalls.concat()).chain(rare).collect()
     }
 
     fn print(&self, seconds: f64) {
@@ -386,6 +397,9 @@ impl Totals {
         }
         if !self.unique_creation.is_empty() {
             println!("unique-creation: {}", self.unique_creation);
+        }
+        for rare in &self.rare {
+            println!("{rare}");
         }
         let count = |note: &Note| self.notes.get(note).copied().unwrap_or(0);
         if self.runs >= PROBES_JUDGED_FROM {

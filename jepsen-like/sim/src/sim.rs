@@ -30,6 +30,8 @@
 //! - `sim/caps.rs`: small caps on queues and tables.
 //! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs with one long fault, and the runs for backups.
 //! - `sim/sequences.rs`: the runs with a fixed sequence of faults and requests, and their checks.
+//! - `sim/ties.rs`: the runs with equal clocks, distances and arrival times.
+//! - `sim/rare.rs`: the rare cases that the runs with queues and ties must reach.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -44,6 +46,8 @@
 //! - [`readers`]: the guarantees of change streams and continuous backups.
 //! - `sim/progress.rs`: a feature works whenever its rule of availability holds.
 //! - `sim/rejections.rs`: no replica stores a value whose error said that nothing was applied.
+//! - `sim/outcomes.rs`: a request ID keeps its first definite outcome.
+//! - `sim/transactions/queues.rs`: long queues of every command on one row have a serial order and the right results.
 //! - [`liveness`]: operations succeed after healing.
 //! - [`repair`]: damaged rows are repaired, and replicas that differ in many places end with the merge of their rows.
 //! - `sim/loss/reports.rs`: lost writes are reported to sessions and change streams.
@@ -84,10 +88,12 @@ pub mod network;
 pub mod node;
 pub mod options;
 mod outages;
+mod outcomes;
 mod predictions;
 pub mod profile;
 pub mod progress;
 pub mod random_faults;
+pub(crate) mod rare;
 pub mod readers;
 pub mod reference;
 mod rejections;
@@ -103,6 +109,7 @@ mod sites;
 pub mod sizes;
 mod stores;
 mod summaries;
+mod ties;
 pub mod transactions;
 mod unrecoverable;
 mod wire;
@@ -164,6 +171,7 @@ pub struct Reports {
     /// The comparisons of tokens and receipts. Runs with the reference model do not return them.
     pub replies: replies::Counts,
     pub coverage: options::Coverage,
+    rare: rare::Counts,
     /// The causes of the expected stalls that have occurred.
     expected_failures: BTreeSet<&'static str>,
 }
@@ -288,6 +296,13 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
     world.upgrade = setup.upgrade;
     if setup.interrupts {
         world.allow_interruptions(seed);
+    }
+    if setup.has_ties {
+        world.force_ties();
+    }
+    if setup.has_copies {
+        world.send_copies(seed);
+        world.census.sees_messages = true;
     }
     world.follow(planned);
     setup.outage.schedule(&mut world);
@@ -420,6 +435,8 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
     violations.extend(stalls.map(|v| named("progress", v)));
     let applied = world.rejections.violation.iter();
     violations.extend(applied.map(|v| named("rejections", v)));
+    let changed = world.outcomes.violation.iter();
+    violations.extend(changed.map(|v| named("outcomes", v)));
     // The `receipts` checker assumes that all regions vote on every key. Runs with rebalancing or indexes check invariant Q1 instead.
     let fits = |(name, _): &(String, String)| is_uniform || name != "receipts";
     violations.extend(judge(&world.history).into_iter().filter(fits));
@@ -453,6 +470,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
         transactions: transactions::report(&mut world, &mut violations),
         indexes: indexes::report(&mut world, &mut violations),
         summaries: world.summaries.comparisons(),
+        rare: world.rare_cases(),
         expected_failures: std::mem::take(&mut world.progress.expected),
     };
     // This check loses data, so it comes last.

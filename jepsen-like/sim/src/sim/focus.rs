@@ -18,6 +18,7 @@ use super::reference;
 use super::sequences::{self, Sequence};
 use super::session_shapes;
 use super::sizes::Sizes;
+use super::ties;
 use super::transactions;
 use super::world::Upgrade;
 
@@ -64,6 +65,10 @@ pub enum Focus {
     Sites,
     /// Users in all regions share rows and fail over from a lost region or node, while new sessions arrive.
     Failover,
+    /// All regions keep long queues of every command on one row, also among transactions, while copies of answered requests arrive.
+    Queues,
+    /// Clocks, distances and arrival times are equal, so that tie-breaks decide, while copies of answered requests arrive.
+    Ties,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -75,6 +80,10 @@ pub struct Setup {
     pub(super) interrupts: bool,
     /// Whether the run ends with the check of `repair/differences.rs`, instead of damage to one node.
     pub(super) differs: bool,
+    /// Whether the run has the equal values of `sim/ties.rs`.
+    pub(super) has_ties: bool,
+    /// Whether copies of answered requests arrive. Only these runs count the cases of `sim/rare.rs` in messages.
+    pub(super) has_copies: bool,
     /// Faults that begin early in the run, and last until everything heals.
     pub(super) outage: Outage,
     /// `None` if the run does not follow a fixed sequence.
@@ -94,6 +103,8 @@ impl From<Profile> for Setup {
             sizes: Sizes::default(),
             interrupts: false,
             differs: false,
+            has_ties: false,
+            has_copies: false,
             outage: Outage::default(),
             sequence: None,
             transactions: None,
@@ -198,6 +209,8 @@ impl Focus {
                     | Focus::Sequences
                     | Focus::Sites
                     | Focus::Failover
+                    | Focus::Queues
+                    | Focus::Ties
             )
     }
 
@@ -224,6 +237,14 @@ impl Focus {
             Focus::Outages => return outages::setup(profile(&[Shape::Busy]), seed, random),
             Focus::Sequences => sequences::setup(seed),
             Focus::Failover => sequences::setup_of(Sequence::Failover, seed),
+            Focus::Queues => {
+                return transactions::setup_queues(
+                    profile(&transactions::QUEUE_SHAPES),
+                    seed,
+                    random,
+                );
+            }
+            Focus::Ties => ties::setup(profile(&ties::SHAPES)),
             // These runs have no cluster, and ignore the profile.
             Focus::Sites => profile(&[Shape::Busy]).into(),
             Focus::Transactions if seed % 11 == 5 && shape.is_none_or(|it| it == Shape::Busy) => {

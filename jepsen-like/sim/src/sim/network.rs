@@ -54,6 +54,8 @@ pub struct Network {
     /// Until when slow wires are busy, microseconds of the run.
     busy_until_us: BTreeMap<(NodeId, NodeId), u64>,
     pub(super) vote_request_fault: Option<VoteRequestFault>,
+    /// Whether all regions are as far apart as the first two.
+    pub(super) is_equidistant: bool,
 }
 
 /// The endpoints and size of a message.
@@ -76,6 +78,7 @@ impl Network {
             wires: Wiring::default(),
             busy_until_us: BTreeMap::new(),
             vote_request_fault: None,
+            is_equidistant: false,
         }
     }
 
@@ -163,7 +166,10 @@ impl Network {
         if random.chance(self.weather.loss) {
             return Vec::new();
         }
-        let base = delay_us(from.1, to.1);
+        let base = match self.is_equidistant && from.1 != to.1 {
+            true => delay_us(RegionId(0), RegionId(1)),
+            false => delay_us(from.1, to.1),
+        };
         let mut arrivals = vec![base + random.below(base / 20 + 100)];
         if random.chance(self.weather.duplication) {
             arrivals.push(base + random.below(base * 2 + 1000));

@@ -227,6 +227,11 @@ impl Node {
         }
     }
 
+    /// Gives a node that has never started the same monotonic clock and incarnation as every other such node.
+    pub(super) fn make_uniform(&mut self) {
+        (self.boot, self.incarnation) = (Duration::from_secs(1000), 4711);
+    }
+
     /// The node's clocks at a moment of the run.
     #[must_use]
     pub fn now(&self, now_us: u64) -> Now {

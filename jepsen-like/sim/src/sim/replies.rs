@@ -283,6 +283,12 @@ impl Replies {
         })
     }
 
+    /// The states of a row in all log entries.
+    pub(super) fn logged_states<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = &'a State> {
+        let entries = self.facts.entries.of_row(row).iter();
+        entries.filter_map(move |it| Some(&it.change_of(row)?.state))
+    }
+
     /// The newest version of a register in the entries that a token covers, as an etag.
     pub(super) fn covered_version(&self, row: &Row, token: &Context) -> Option<Bytes> {
         let state = self.facts.entries.covered_state(row, token)?;

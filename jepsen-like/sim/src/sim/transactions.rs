@@ -1,4 +1,4 @@
-//! Runs with transactions across keys (the focuses `transactions`, `unique`, `unique-creation` and `regional`).
+//! Runs with transactions across keys (the focuses `transactions`, `unique`, `unique-creation`, `regional` and `queues`).
 //!
 //! The nodes run the core's coordinator and recovery. The run has all faults and checks of its shape, and the history of its transactions
 //! goes to the checkers in [`hansa_jepsen_check::transactions`]. A *request* is one transaction of a client, with one request ID. The client
@@ -31,6 +31,7 @@
 //! 6. `unique.rs`: the workload and the further invariants of unique indexes.
 //! 7. `creation.rs`: the creation of a unique index, with its own clients and invariants.
 //! 8. `regional.rs`: the clients and the invariants of a regional keyspace.
+//! 9. `queues.rs`: the clients and the checker of long queues on one row.
 
 mod clients;
 mod creation;
@@ -39,6 +40,7 @@ mod hosts;
 mod ledger;
 mod lost_region;
 mod options;
+mod queues;
 mod regional;
 mod replies;
 mod report;
@@ -61,6 +63,8 @@ pub(super) use self::end::{finish, report};
 use self::hosts::Hosts;
 pub(super) use self::ledger::Ledger;
 pub(super) use self::lost_region::setup_lost_region;
+use self::queues::Queues;
+pub(super) use self::queues::{SHAPES as QUEUE_SHAPES, setup as setup_queues};
 use self::regional::Regional;
 use self::replies::SessionRead;
 pub use self::report::{Count, Counts, Report};
@@ -88,6 +92,8 @@ pub(super) struct Transactions {
     regional: Option<Regional>,
     /// Present if the run creates a unique index. It then has no other clients.
     creation: Option<Creation>,
+    /// Present if the clients of long queues replace all other clients.
+    queues: Option<Queues>,
     clients: Vec<Client>,
     /// All requests so far. A request's position is its number.
     requests: Vec<ClientRequest>,
@@ -160,7 +166,9 @@ impl World {
             self.schedule(lost_us + lost_region::FREE_WITHIN_US, check);
         }
         let creation = settings.creation.map(|it| Creation::begin(self, seed, it));
+        let queues = Queues::new(seed, &settings, self);
         self.transactions = Some(Box::new(Transactions {
+            queues,
             creation,
             option_random: Random::new(seed ^ 0x0b71),
             latest: BTreeMap::new(),
@@ -192,6 +200,14 @@ impl World {
     }
 
     pub(super) fn on_client_event(&mut self, event: ClientEvent) {
+        if self
+            .transactions
+            .as_ref()
+            .is_some_and(|it| it.queues.is_some())
+        {
+            queues::with_queues(self, |it, world| it.on_event(world, event));
+            return;
+        }
         self.with_transactions(|it, world| match event {
             ClientEvent::Act(client) if it.settings.is_regional => it.act_in_region(world, client),
             ClientEvent::Reply(call, result) if it.settings.is_regional => {
@@ -251,6 +267,9 @@ impl World {
             None => {
                 if let Some(creation) = &mut it.creation {
                     creation.answered(world, number, result);
+                }
+                if let Some(queues) = &mut it.queues {
+                    queues.answered(world, number, result);
                 }
             }
         });

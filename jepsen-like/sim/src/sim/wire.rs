@@ -17,6 +17,11 @@
 //! | W10 | The closed timestamp in a writer's heartbeats does not go back. | `closed.rs` |
 //! | W11 | No entry appears at or below a closed timestamp that does not cover it. | `closed.rs` |
 //! | W12 | A node's start number rises with each restart, and does not go back. | `senders.rs` |
+//! | W13 | A batch's ID names one list of operations. | `identifiers.rs` |
+//! | W14 | A round names one row, and one ballot or batch. Responses repeat them. | `identifiers.rs` |
+//! | W15 | The number of a forwarded write names one command. | `identifiers.rs` |
+//! | W16 | The ID of a transaction's attempt names one record, and one set of writes for each row. | `identifiers.rs` |
+//! | W17 | The stamp of a register's version names one value. | `identifiers.rs` |
 //!
 //! W1 to W5 apply to the strong register (`register.rs`), to seals (`seals.rs`) and to the configuration (`chain.rs`). Each file lists
 //! the exceptions to its rules.
@@ -36,6 +41,7 @@
 mod acceptors;
 mod chain;
 mod closed;
+mod identifiers;
 mod logs;
 mod marks;
 mod placements;
@@ -74,6 +80,11 @@ enum Rule {
     ClosedTimestamp = 10,
     LateEntry = 11,
     Start = 12,
+    Batch = 13,
+    Round = 14,
+    Forward = 15,
+    Attempt = 16,
+    Version = 17,
 }
 
 /// The check of one message.
@@ -108,6 +119,7 @@ pub(super) struct Observer {
     register: register::Register,
     seals: seals::Seals,
     chain: chain::Versions,
+    identifiers: identifiers::Identifiers,
     logs: logs::Logs,
     positions: positions::Positions,
     closed: closed::ClosedTimestamps,
@@ -125,6 +137,7 @@ impl Observer {
             register: Default::default(),
             seals: Default::default(),
             chain: Default::default(),
+            identifiers: Default::default(),
             logs: Default::default(),
             positions: Default::default(),
             closed: Default::default(),
@@ -156,6 +169,7 @@ impl Observer {
         self.register.observe(check, message);
         self.seals.observe(check, message);
         self.chain.observe(check, message);
+        self.identifiers.observe(check, message);
         self.logs.observe(check, message);
         self.positions.observe(check, message);
         self.closed.observe(check, message, &self.logs);

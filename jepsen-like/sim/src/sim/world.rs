@@ -49,9 +49,11 @@ use super::network::{Network, Parcel};
 use super::node::Node;
 use super::options::Coverage;
 use super::outages::Outage;
+use super::outcomes::Outcomes;
 use super::profile::Profile;
 use super::progress::Monitor;
 use super::random_faults::{Drawn, FIRST_FAULT_US};
+use super::rare::Census;
 use super::readers::Readers;
 use super::rejections::Rejections;
 use super::replies::Replies;
@@ -144,6 +146,10 @@ pub struct World {
     pub(super) replies: Replies,
     pub(super) progress: Monitor,
     pub(super) rejections: Rejections,
+    pub(super) outcomes: Outcomes,
+    pub(super) census: Census,
+    /// Whether events are delayed so that they coincide.
+    pub(super) has_ties: bool,
     pub(super) barriers: BarrierMonitor,
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
@@ -286,6 +292,9 @@ impl World {
             coverage: Coverage::default(),
             progress: Monitor::default(),
             rejections: Rejections::default(),
+            outcomes: Outcomes::default(),
+            census: Census::default(),
+            has_ties: false,
             barriers: BarrierMonitor::default(),
             readers: None,
             transactions: None,
@@ -358,7 +367,8 @@ impl World {
     pub(crate) fn schedule(&mut self, delay_us: u64, todo: Scheduled) {
         let number = self.next_todo;
         self.next_todo += 1;
-        self.queue.push(Reverse((self.now_us + delay_us, number)));
+        let at_us = self.time_of_event(delay_us, &todo);
+        self.queue.push(Reverse((at_us, number)));
         self.todos.insert(number, todo);
     }
 
@@ -438,6 +448,8 @@ impl World {
     fn transmit(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
         let life = self.nodes.get(&from).map_or(0, |node| node.life);
         self.observer.sent(self.now_us, life, to, &envelope);
+        self.census
+            .sent(&envelope, self.sizes.batches.caps.group_operations);
         self.probe_promises(&envelope);
         let clock_ms_max = self.clock_ms_max(from);
         self.invariants

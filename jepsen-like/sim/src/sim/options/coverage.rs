@@ -1,4 +1,5 @@
-//! Counts the combinations of command, level and option that reach the nodes, and how many of them meet another write of their row.
+//! Counts the combinations of command, level and option that reach the nodes, and how many of them meet another write of their row. Also
+//! counts the pairs of options in one request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,6 +15,21 @@ use crate::sim::node::Node;
 
 type Combination = (Form, Level, RequestOption);
 
+/// Two options of one request. Each command counts separately at `strong`, and all count together, as `None`, at the other levels.
+type Pair = (Option<Form>, RequestOption, RequestOption);
+
+/// The commands of a register that is not under an index.
+const REGISTER_FORMS: [Form; 8] = [
+    Form::Get,
+    Form::Put,
+    Form::Delete,
+    Form::Touch,
+    Form::CompareAndSet,
+    Form::CompareAndDelete,
+    Form::Atomic,
+    Form::Scan,
+];
+
 /// A row is *contended* for this long after a write of it has reached another node, in microseconds.
 const CONTENDED_US: u64 = 200_000;
 
@@ -21,6 +37,7 @@ const CONTENDED_US: u64 = 200_000;
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     counts: BTreeMap<Combination, u64>,
+    pairs: BTreeMap<Pair, u64>,
     /// The combinations that were sent for a contended row.
     contended: BTreeSet<Combination>,
     /// The node and the time of the latest write of each row.
@@ -69,7 +86,11 @@ impl Coverage {
             (RequestOption::ShortDeadline, is_short),
         ];
         let fields = fields.into_iter().filter(|it| it.1).map(|it| it.0);
-        for option in fields.chain(options_of(command)) {
+        let options: BTreeSet<RequestOption> = fields.chain(options_of(command)).collect();
+        for pair in pairs_of(form, *level, &options) {
+            *self.pairs.entry(pair).or_default() += 1;
+        }
+        for option in options {
             let combination = (form, *level, option);
             *self.counts.entry(combination).or_default() += 1;
             self.contended.extend(is_contended.then_some(combination));
@@ -81,7 +102,40 @@ impl Coverage {
         for (combination, count) in &other.counts {
             *self.counts.entry(*combination).or_default() += count;
         }
+        for (pair, count) in &other.pairs {
+            *self.pairs.entry(*pair).or_default() += count;
+        }
         self.contended.extend(&other.contended);
+    }
+
+    /// Describes the rarest pair of options that a command on a register accepts, and returns its count.
+    pub(in crate::sim) fn rarest_pair(&self) -> Option<(String, u64)> {
+        let mut pairs = Vec::new();
+        for form in REGISTER_FORMS {
+            for level in [Level::Eventual, Level::Strong] {
+                let options = RequestOption::value_variants().iter().copied();
+                let accepted: BTreeSet<_> = options.filter(|it| form.accepts(level, *it)).collect();
+                pairs.extend(pairs_of(form, level, &accepted));
+            }
+        }
+        let conditions = [
+            RequestOption::IfAbsent,
+            RequestOption::IfValue,
+            RequestOption::IfVersion,
+        ];
+        pairs.retain(|(_, first, second)| {
+            !(conditions.contains(first) && conditions.contains(second))
+        });
+        let count = |pair: &Pair| self.pairs.get(pair).copied().unwrap_or(0);
+        let pair = pairs.into_iter().min_by_key(count)?;
+        let (form, first, second) = pair;
+        let kind = form.map_or("below strong".to_owned(), |it| {
+            format!("of {it:?} at strong")
+        });
+        Some((
+            format!("requests {kind} with {first:?} and {second:?} (the rarest pair)"),
+            count(&pair),
+        ))
     }
 
     /// Describes each accepted combination that was never sent, or never for a contended row. A listing names no row.
@@ -113,6 +167,15 @@ impl fmt::Display for Coverage {
             counts.iter().copied().min().unwrap_or(0)
         )
     }
+}
+
+fn pairs_of(form: Form, level: Level, options: &BTreeSet<RequestOption>) -> Vec<Pair> {
+    let form = (level == Level::Strong).then_some(form);
+    let mut pairs = Vec::new();
+    for first in options {
+        pairs.extend(options.range(first..).skip(1).map(|it| (form, *first, *it)));
+    }
+    pairs
 }
 
 fn accepted() -> Vec<Combination> {

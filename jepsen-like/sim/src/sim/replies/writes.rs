@@ -191,10 +191,10 @@ impl Comparison<'_> {
                 true => it.expires_at().ms(),
                 false => own,
             };
-            let holds = replaced
-                .iter()
-                .map(kept)
-                .any(|it| it == expiry || is_touched(it));
+            // The entry of a touch can follow this reply, so a value that appears expired can have been extended.
+            let holds = replaced.iter().any(|it| {
+                kept(it) == expiry || is_touched(kept(it)) || is_touched(it.expires_at().ms())
+            });
             self.require(Count::KeptExpiry, holds, || {
                 format!("{state:?} has not kept the expiry of any of {replaced:?}")
             });

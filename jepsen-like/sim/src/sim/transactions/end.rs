@@ -15,7 +15,7 @@ use super::report::Count;
 use super::setup::collects_early;
 use super::unique::Unique;
 use super::workload::Operation;
-use super::{Ledger, Report, Transactions, creation};
+use super::{Ledger, Report, Transactions, creation, queues};
 use crate::sim::node::Node;
 use crate::sim::stores::{await_cleanup, find_record};
 use crate::sim::world::World;
@@ -41,6 +41,10 @@ pub(in crate::sim) fn finish(world: &mut World) {
     match world.transactions.as_ref().map(|it| it.settings) {
         Some(settings) if settings.is_regional => finish_regional(world),
         Some(settings) if settings.creates_index() => check_attempts(world),
+        Some(settings) if settings.queues.is_some() => {
+            queues::finish(world);
+            check_attempts(world);
+        }
         _ => finish_global(world),
     }
     // The repair test erases rows, and needs an idle cluster. If a row is erased while it is being collected, its slot stays, and the other
@@ -169,7 +173,8 @@ fn activity(world: &World) -> Option<String> {
         ))
     });
     let intent = |node: &Node| stored_intent(world, node, |_, _| true);
-    open.or_else(|| transactions.hosts.unfinished(world))
+    open.or_else(|| transactions.queues.as_ref()?.unfinished())
+        .or_else(|| transactions.hosts.unfinished(world))
         .or_else(|| world.nodes.values().find_map(intent))
 }
 
@@ -229,7 +234,7 @@ fn demand(
     None
 }
 
-/// Ends a run's transactions, and adds their violations. Returns `None` if the run has only regional transactions, or none.
+/// Ends a run's transactions, and adds their violations. Returns `None` if the run has queues, only regional transactions, or none.
 pub(in crate::sim) fn report(
     world: &mut World,
     violations: &mut Vec<(String, String)>,
@@ -298,6 +303,11 @@ pub(in crate::sim) fn report(
                 .take(3)
                 .map(|it| ("regional".to_owned(), it)),
         );
+        return None;
+    }
+    if let Some(queues) = transactions.queues {
+        let found = queues.check(world).into_iter().take(3);
+        violations.extend(found.map(|it| ("queues".to_owned(), it)));
         return None;
     }
     transactions.counts.add(Count::Run);

@@ -153,9 +153,10 @@ impl Transactions {
         let group = match &self.regional {
             Some(regional) => queue.push(number, call, regional.evaluator(id.request)),
             None => {
-                let operation = match &self.creation {
-                    Some(creation) => creation.transaction(id.request),
-                    None => self.requests[id.request].operation.clone(),
+                let operation = match (&self.creation, &self.queues) {
+                    (Some(creation), _) => creation.transaction(id.request),
+                    (_, Some(queues)) => queues.transaction(id.request),
+                    (None, None) => self.requests[id.request].operation.clone(),
                 };
                 let evaluator = move |values: &[Observed]| operation.evaluate(values);
                 queue.push(number, call, evaluator)

@@ -7,7 +7,7 @@
 
 mod attempt;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +39,8 @@ pub(in crate::sim) struct Ledger {
     serial_order: Vec<(Member, TransactionId, Hlc)>,
     /// For each region in which a node was unreachable, the number of attempts that had started when that was last the case.
     unreachable: BTreeMap<RegionId, usize>,
+    /// The expiry times that touches below `strong` have given each row.
+    weak_expiries: BTreeSet<(Row, Hlc)>,
     /// The highest timestamp of a log entry.
     pub(super) clock: Hlc,
     pub(super) violations: Vec<String>,
@@ -79,6 +81,11 @@ impl Ledger {
         if self.attempts.is_empty() {
             return;
         }
+        // A weak touch does not wait for an intent, and loses to it like any weak write.
+        let replaced = value
+            .state
+            .as_ref()
+            .filter(|it| !self.weak_expiries.contains(&(row.clone(), it.expires_at())));
         for intent in value.intents() {
             let id = intent.owner.tag.id;
             let execution: Execution = intent.states().map(|it| it.1.etag()).collect();
@@ -92,7 +99,7 @@ impl Ledger {
                 .push((id, execution));
             let attempt = self.attempts.get_mut(&id);
             if let Some(prepared) = attempt.and_then(|it| it.rows.get_mut(row))
-                && let Some(problem) = prepared.executed(intent, value.state.as_ref())
+                && let Some(problem) = prepared.executed(intent, replaced)
             {
                 self.violations
                     .push(format!("{problem}: {ballot:?} of {row:?} has {intent:?}"));
@@ -142,6 +149,10 @@ impl Ledger {
         {
             self.clock = self.clock.max(entry.hlc);
             for change in &entry.changes {
+                if entry.is_touch() {
+                    self.weak_expiries
+                        .insert((change.row.clone(), change.state.expires_at()));
+                }
                 let etag = change.state.etag();
                 self.check_version(&change.row, &etag, "logged");
                 if let Some(tag) = entry.transaction() {

@@ -20,7 +20,7 @@ const TTL_PERMILLE: u64 = 300;
 const CONDITION_PERMILLE: u64 = 450;
 
 /// Whether a row meets a condition. This does not use the core's function.
-fn meets(row: &Observed, condition: &Condition) -> bool {
+pub(super) fn meets(row: &Observed, condition: &Condition) -> bool {
     match condition {
         Condition::Found(found) => row.value.is_some() == *found,
         Condition::Etag(etag) => row.etag == *etag,
@@ -114,7 +114,7 @@ impl Transactions {
 
     /// Checks T13, and counts the options of the members of groups.
     pub(super) fn check_options(&mut self, ledger: &Ledger, longest_jump: Duration) {
-        if self.regional.is_some() || self.creation.is_some() {
+        if self.regional.is_some() || self.creation.is_some() || self.queues.is_some() {
             return;
         }
         for (number, row, lifetime) in ledger.lifetimes() {

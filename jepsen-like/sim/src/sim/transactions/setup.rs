@@ -8,7 +8,7 @@ use hansa_consistency::transaction::RECORD_TTL_MS;
 use hansa_jepsen_check::random::Random;
 use hansa_jepsen_check::workload::Workload;
 
-use super::{creation, unique};
+use super::{creation, queues, unique};
 use crate::sim::focus::Setup;
 use crate::sim::profile::{Profile, Shape};
 use crate::sim::sizes::Sizes;
@@ -82,6 +82,8 @@ pub(in crate::sim) struct Settings {
     pub(super) unique: Option<unique::Settings>,
     /// Present if the run creates a unique index, instead of having any workload.
     pub(super) creation: Option<creation::Settings>,
+    /// Present if the clients of long queues replace all others.
+    pub(super) queues: Option<queues::Settings>,
     /// Whether the workload of a regional keyspace replaces all others.
     pub(super) is_regional: bool,
     /// The number of accounts, or of lists that are in use at a time.
@@ -167,6 +169,7 @@ pub(in crate::sim) fn setup(mut profile: Profile, random: &mut Random) -> Setup 
         is_bank,
         unique: None,
         creation: None,
+        queues: None,
         is_regional: false,
         keys: pick(if is_bank { &[3, 8, 12] } else { &[4, 12, 24] }),
         keyspaces: if is_bank { pick(&[1, 2, 2]) } else { 2 },

@@ -14,7 +14,7 @@ use super::marks::Marks;
 use super::senders::Sent;
 use super::{Check, Rule};
 
-/// The first value that was sent for each ballot. A key names a ballot and its subject.
+/// The first value that was sent for each identifier, such as a ballot and its subject.
 #[derive(Debug)]
 pub(super) struct Values<K, V>(BTreeMap<K, (V, Sent)>);
 
@@ -33,13 +33,25 @@ impl<K: Ord + Debug, V: Clone + Debug> Values<K, V> {
         value: &V,
         are_equal: impl FnOnce(&V, &V) -> bool,
     ) {
+        self.check(check, Rule::OneValue, key, value, are_equal);
+    }
+
+    /// Reports a second value of an identifier as a violation of `rule`.
+    pub(super) fn check(
+        &mut self,
+        check: &mut Check<'_>,
+        rule: Rule,
+        key: K,
+        value: &V,
+        are_equal: impl FnOnce(&V, &V) -> bool,
+    ) {
         let Some((known, at)) = self.0.get(&key) else {
             self.0.insert(key, (value.clone(), check.sent));
             return;
         };
         if !are_equal(known, value) {
             let problem = format!("{key:?} has two values: {value:?} after {known:?}");
-            check.report(Rule::OneValue, &problem, Some(*at));
+            check.report(rule, &problem, Some(*at));
         }
     }
 }

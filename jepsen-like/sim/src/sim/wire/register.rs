@@ -50,7 +50,7 @@ pub(super) struct Register {
 }
 
 /// The value in a message, with its row and ballot.
-fn value_in(message: &Message) -> Option<(&Row, Ballot, &Arc<StrongValue>)> {
+pub(super) fn value_in(message: &Message) -> Option<(&Row, Ballot, &Arc<StrongValue>)> {
     let (ballot, value) = match message {
         Message::Accept { ballot, value, .. } => (*ballot, value),
         Message::Promised { promise, .. } => (promise.accepted, promise.value.as_ref()?),
@@ -119,6 +119,20 @@ impl Register {
                     .extend(collect.rows.iter().map(|it| it.row.clone()));
             }
             Message::Transfer(Transfer::Page(page)) => {
+                for vote in page.votes.iter().filter(|it| it.bare.is_none()) {
+                    if let Some(value) = &vote.value {
+                        // A stored vote can lack its request IDs.
+                        self.values.observe(
+                            check,
+                            (vote.row.clone(), vote.ballot),
+                            value,
+                            |a, b| {
+                                (a.strong_version, a.etag(), a.intents())
+                                    == (b.strong_version, b.etag(), b.intents())
+                            },
+                        );
+                    }
+                }
                 let votes = page.votes.iter();
                 self.copied
                     .extend(votes.map(|it| (check.sent.to, it.row.clone(), it.ballot)));

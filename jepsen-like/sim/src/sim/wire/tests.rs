@@ -1,5 +1,6 @@
 //! Hand-made messages for each rule and for its exceptions. The cluster has three regions, and node `n` is in region `n`.
 
+mod identifiers;
 mod logs;
 mod register;
 mod seals_and_chain;

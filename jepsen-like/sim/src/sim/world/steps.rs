@@ -24,6 +24,7 @@ impl World {
         self.note_copy(id, &event);
         self.note_request(id, &event);
         self.monitor_event(id, &event);
+        self.note_request_id(id, &event);
         self.rejections.before_step(&event);
         self.barriers.before_step(&event);
         let now = self.now_us;
@@ -33,6 +34,9 @@ impl World {
         self.steps += 1;
         if let Event::Request { request, .. } = &event {
             self.coverage.add(request, node, now);
+        }
+        if let Event::Received(envelope) = &event {
+            self.census.received(id, envelope, now);
         }
         if self.profile.evicts {
             self.renewals.received(id, &event);
@@ -177,6 +181,7 @@ impl World {
                 self.mix_trace(id.0 ^ said);
                 self.monitor_reply(id.0, &result);
                 self.rejections.answered(id.0, &result, &self.nodes);
+                self.check_outcome(id.0, &result);
                 self.schedule(CLIENT_US, Scheduled::Answer(id.0, Box::new(result)));
             }
             Effect::Note(note) => {

@@ -1,0 +1,393 @@
+//! Counts the rare cases that the focuses `queues` and `ties` exist for, and requires a minimum of each.
+//!
+//! A change to the core or to the simulator can make a case disappear, and its checks would then pass without testing anything. The minimums
+//! are far below the usual counts, because every such change also changes the runs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use hansa_consistency::clock::Hlc;
+use hansa_consistency::configuration::Chain;
+use hansa_consistency::key::{NodeId, Row};
+use hansa_consistency::message::{Envelope, Message};
+use hansa_consistency::register::{Action, Batch};
+use hansa_consistency::transaction::IntentStep;
+use hansa_consistency::version::Ballot;
+
+use super::Reports;
+use super::focus::Focus;
+use super::options::Coverage;
+use super::world::World;
+
+/// The minimums hold for this number of consecutive seeds, which includes every kind of run of a focus.
+const JUDGED_RUNS: u64 = 6;
+/// The minimum number of requests with each pair of options, in runs with queues.
+const PAIRS_MIN: u64 = 1;
+
+/// A case that is counted. `QUEUE_CASES` and `TIE_CASES` describe them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Case {
+    LongQueue,
+    FullBatch,
+    OverlappingBatch,
+    SharedBallot,
+    ReturnedBatch,
+    RepeatedBatch,
+    WaitingRead,
+    WaitingPut,
+    WaitingDelete,
+    WaitingSwap,
+    WaitingTouch,
+    Commit,
+    ConditionalWrite,
+    KeptExpiry,
+    Extension,
+    AbsorbedWrite,
+    StrongScan,
+    AtomicWrite,
+    Merge,
+    CopyOfStrongWrite,
+    CopyOfWeakWrite,
+    CopyOfFailure,
+    CopyOfTransaction,
+    OvertakenCopy,
+    EqualBallots,
+    EqualConfigurationBallots,
+    EqualBatchNumbers,
+    EqualPriorities,
+    EqualStamps,
+    EqualArrivals,
+    EqualValues,
+}
+
+/// A case, its description, and its minimum in [`JUDGED_RUNS`] runs.
+type Minimum = (Case, &'static str, u64);
+
+const QUEUE_CASES: &[Minimum] = &[
+    (
+        Case::LongQueue,
+        "requests behind ten others in every region",
+        1,
+    ),
+    (Case::FullBatch, "full batches", 1),
+    (
+        Case::OverlappingBatch,
+        "batches beside an unfinished batch",
+        1,
+    ),
+    (
+        Case::SharedBallot,
+        "ballots with batches of several nodes",
+        1,
+    ),
+    (Case::ReturnedBatch, "returned batches", 1),
+    (Case::RepeatedBatch, "batches that were sent again", 1),
+    (Case::WaitingRead, "reads that met a lock", 1),
+    (Case::WaitingPut, "puts that met a lock", 1),
+    (Case::WaitingDelete, "deletes that met a lock", 1),
+    (Case::WaitingSwap, "compare-and-sets that met a lock", 1),
+    (Case::WaitingTouch, "touches that met a lock", 1),
+    (Case::Commit, "committed transactions", 1),
+    (Case::ConditionalWrite, "conditions that held", 1),
+    (Case::KeptExpiry, "kept expiries", 1),
+    (Case::Extension, "touches of expiring values", 1),
+    (Case::AbsorbedWrite, "absorbed writes", 1),
+    (Case::StrongScan, "strong scans", 1),
+    (Case::AtomicWrite, "atomic writes", 1),
+    (Case::Merge, "merged states", 1),
+    (
+        Case::CopyOfStrongWrite,
+        "copies of strong writes after a change",
+        1,
+    ),
+    (
+        Case::CopyOfWeakWrite,
+        "copies of weak writes after a change",
+        1,
+    ),
+    (
+        Case::CopyOfFailure,
+        "copies of failed writes after a change",
+        1,
+    ),
+    (Case::CopyOfTransaction, "copies of transactions", 1),
+    (
+        Case::OvertakenCopy,
+        "copies after a later request of their session",
+        1,
+    ),
+    (Case::EqualBallots, "equal ballot numbers", 1),
+    (Case::EqualBatchNumbers, "equal batch numbers", 1),
+    (Case::EqualPriorities, "equal times in priorities", 1),
+    (Case::EqualArrivals, "simultaneous arrivals", 1),
+    (Case::EqualValues, "writes of the current value", 1),
+];
+
+const TIE_CASES: &[Minimum] = &[
+    (Case::EqualBallots, "equal ballot numbers", 1),
+    (
+        Case::EqualConfigurationBallots,
+        "equal ballot numbers for configurations",
+        1,
+    ),
+    (Case::EqualBatchNumbers, "equal batch numbers", 1),
+    (Case::EqualStamps, "equal versions and timestamps", 1),
+    (Case::EqualArrivals, "simultaneous arrivals", 1),
+    (
+        Case::CopyOfStrongWrite,
+        "copies of strong writes after a change",
+        1,
+    ),
+    (
+        Case::CopyOfWeakWrite,
+        "copies of weak writes after a change",
+        1,
+    ),
+    (
+        Case::CopyOfFailure,
+        "copies of failed writes after a change",
+        1,
+    ),
+];
+
+/// The number of times that each case has occurred.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Counts(BTreeMap<Case, u64>);
+
+impl Counts {
+    pub(super) fn add(&mut self, case: Case) {
+        self.add_if(case, true);
+    }
+
+    pub(super) fn add_if(&mut self, case: Case, has_occurred: bool) {
+        *self.0.entry(case).or_default() += u64::from(has_occurred);
+    }
+
+    fn get(&self, case: Case) -> u64 {
+        self.0.get(&case).copied().unwrap_or(0)
+    }
+}
+
+/// The first owner of each value.
+#[derive(Debug)]
+struct Owners<K, V>(BTreeMap<K, V>);
+
+impl<K, V> Default for Owners<K, V> {
+    fn default() -> Owners<K, V> {
+        Owners(BTreeMap::new())
+    }
+}
+
+impl<K: Ord, V: Copy + PartialEq> Owners<K, V> {
+    /// Whether another owner has had this value first.
+    fn is_tie(&mut self, value: K, owner: V) -> bool {
+        *self.0.entry(value).or_insert(owner) != owner
+    }
+}
+
+/// The counts of one run, and the values among which it looks for ties.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    pub(super) counts: Counts,
+    /// Whether messages are examined, which only the runs with minimums need.
+    pub(super) sees_messages: bool,
+    /// The ballots of configurations have no row.
+    ballots: Owners<(Option<Row>, u64), NodeId>,
+    batch_numbers: Owners<(Row, u64), NodeId>,
+    /// The round in which each batch first left its coordinator.
+    batch_rounds: Owners<(Row, u64, NodeId), u64>,
+    priorities: Owners<(Row, Hlc), u64>,
+    /// The sender of the first message about a row that reaches a node at some time.
+    arrivals: Owners<(u64, NodeId, Row), NodeId>,
+}
+
+impl Census {
+    /// Examines a message that leaves its node. `operations_max` is the size of a full batch.
+    pub(super) fn sent(&mut self, envelope: &Envelope, operations_max: usize) {
+        if !self.sees_messages {
+            return;
+        }
+        let (vote, batches) = match &envelope.message {
+            Message::Prepare { vote, ballot } => return self.note_ballot(Some(&vote.row), *ballot),
+            Message::Chain(Chain::Prepare { ballot, .. }) => {
+                return self.note_ballot(None, *ballot);
+            }
+            Message::Nack { ballot, .. } => {
+                return self
+                    .counts
+                    .add_if(Case::ReturnedBatch, *ballot == Ballot::ZERO);
+            }
+            Message::Delegate(it) if it.promises.by.len() == 1 => {
+                self.note_ballot(Some(&it.vote.row), it.ballot);
+                let is_shared = it
+                    .errands
+                    .windows(2)
+                    .any(|it| it[0].proposer != it[1].proposer);
+                self.counts.add_if(Case::SharedBallot, is_shared);
+                (&it.vote, &it.errands[..])
+            }
+            Message::Combine { vote, errand } => (vote, std::slice::from_ref(errand)),
+            _ => return,
+        };
+        for batch in batches
+            .iter()
+            .filter(|it| it.proposer.node == envelope.from)
+        {
+            let key = (vote.row.clone(), batch.group, envelope.from);
+            if self.batch_rounds.is_tie(key, vote.round) {
+                self.counts.add(Case::RepeatedBatch);
+            } else {
+                self.counts
+                    .add_if(Case::FullBatch, batch.operations.len() >= operations_max);
+                self.note_batch(&vote.row, batch);
+            }
+        }
+    }
+
+    /// Examines a message that reaches a node.
+    pub(super) fn received(&mut self, node: NodeId, envelope: &Envelope, now_us: u64) {
+        if self.sees_messages
+            && envelope.from != node
+            && let Some(row) = envelope.message.register_row()
+        {
+            let is_tie = self
+                .arrivals
+                .is_tie((now_us, node, row.clone()), envelope.from);
+            self.counts.add_if(Case::EqualArrivals, is_tie);
+        }
+    }
+
+    fn note_ballot(&mut self, row: Option<&Row>, ballot: Ballot) {
+        let case = row.map_or(Case::EqualConfigurationBallots, |_| Case::EqualBallots);
+        let is_tie = self
+            .ballots
+            .is_tie((row.cloned(), ballot.n), ballot.origin.node);
+        self.counts.add_if(case, is_tie);
+    }
+
+    fn note_batch(&mut self, row: &Row, batch: &Batch) {
+        let counts = &mut self.counts;
+        let is_tie = self
+            .batch_numbers
+            .is_tie((row.clone(), batch.group), batch.proposer.node);
+        counts.add_if(Case::EqualBatchNumbers, is_tie);
+        counts.add_if(Case::OverlappingBatch, batch.oldest < batch.group);
+        for operation in &batch.operations {
+            let (priority, case) = match &operation.action {
+                Action::Intent(IntentStep::Prepare(prepare)) => (Some(prepare.priority), None),
+                Action::Read => (operation.priority, Some(Case::WaitingRead)),
+                Action::Put(_) => (operation.priority, Some(Case::WaitingPut)),
+                Action::Delete => (operation.priority, Some(Case::WaitingDelete)),
+                Action::CompareAndSet(..) => (operation.priority, Some(Case::WaitingSwap)),
+                Action::Touch => (operation.priority, Some(Case::WaitingTouch)),
+                _ => continue,
+            };
+            // An operation outside a transaction gets its priority when it first meets a lock.
+            if let Some(priority) = priority {
+                let is_tie = self
+                    .priorities
+                    .is_tie((row.clone(), priority.since), priority.number);
+                counts.add_if(Case::EqualPriorities, is_tie);
+                if let Some(case) = case {
+                    counts.add(case);
+                }
+            }
+        }
+    }
+}
+
+impl World {
+    /// Returns the counts at the end of a run.
+    pub(super) fn rare_cases(&self) -> Counts {
+        let (mut counts, mut stamps) = (self.census.counts.clone(), Owners::default());
+        for (row, state, _) in self.replies.weak_versions() {
+            if let Some(stamp) = state.stamp() {
+                let is_tie = stamps.is_tie((row, stamp.strong_version, stamp.hlc), stamp.writer());
+                counts.add_if(Case::EqualStamps, is_tie);
+            }
+        }
+        counts
+    }
+}
+
+/// The sums over the runs of one focus.
+#[derive(Debug)]
+pub(crate) struct Totals {
+    focus: Focus,
+    cases: &'static [Minimum],
+    runs: u64,
+    counts: Counts,
+    coverage: Coverage,
+}
+
+impl Totals {
+    /// Returns `None` if a focus has no minimums here.
+    pub(crate) fn of(focus: Focus) -> Option<Totals> {
+        let cases = match focus {
+            Focus::Queues => QUEUE_CASES,
+            Focus::Ties => TIE_CASES,
+            _ => return None,
+        };
+        Some(Totals {
+            focus,
+            cases,
+            runs: 0,
+            counts: Counts::default(),
+            coverage: Coverage::default(),
+        })
+    }
+
+    pub(crate) fn add(&mut self, reports: &Reports) {
+        self.runs += 1;
+        self.coverage.merge(&reports.coverage);
+        for (case, count) in &reports.rare.0 {
+            *self.counts.0.entry(*case).or_default() += count;
+        }
+    }
+
+    /// Each case with its count and its minimum in [`JUDGED_RUNS`] runs. The rarest pair of options stands for all pairs.
+    fn lines(&self) -> impl Iterator<Item = (String, u64, u64)> {
+        let cases = self.cases.iter();
+        let cases = cases.map(|it| (it.1.to_owned(), self.counts.get(it.0), it.2));
+        let pair = self
+            .coverage
+            .rarest_pair()
+            .filter(|_| self.focus == Focus::Queues);
+        cases.chain(pair.map(|(name, count)| (name, count, PAIRS_MIN)))
+    }
+
+    /// Describes the cases that were too rare.
+    pub(crate) fn shortfalls(&self) -> Vec<String> {
+        let (runs, focus) = (self.runs, self.focus);
+        let rare = self.lines().filter(|it| it.1 < it.2 * (runs / JUDGED_RUNS));
+        rare.map(|(name, count, _)| format!("{runs} runs of {focus:?} had only {count} {name}"))
+            .collect()
+    }
+}
+
+impl fmt::Display for Totals {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts: Vec<String> = self
+            .lines()
+            .map(|it| format!("{} {}", it.1, it.0))
+            .collect();
+        write!(f, "rare cases of {:?}: {}", self.focus, counts.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_report_every_missing_case_once_there_are_enough_runs() {
+        let mut totals = Totals::of(Focus::Queues).unwrap();
+        for _ in 0..JUDGED_RUNS {
+            assert!(totals.shortfalls().is_empty());
+            totals.add(&Reports::default());
+        }
+        let shortfalls = totals.shortfalls();
+        assert_eq!(shortfalls.len(), QUEUE_CASES.len() + 1, "{shortfalls:?}");
+        assert_eq!(shortfalls[1], "6 runs of Queues had only 0 full batches");
+    }
+}
