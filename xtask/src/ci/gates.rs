@@ -669,7 +669,7 @@ fn run_optimized(
 }
 
 fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
-    // `sim` also requires its runs to reach rare cases, for which a sample is too small.
+    // `sim` also requires its runs to reach rare cases, for most of which a sample is too small.
     let (seeds, failed): (&[&str], _) = match scope {
         Scope::Commit(rotation) => (
             &["search", "--seed", "1", "--seeds", "4"],
@@ -679,7 +679,11 @@ fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     };
     // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
     let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
+    // Six seeds of these focuses must reach their rare cases. The seeds are fixed, so only a change of behavior can change the counts.
+    let strong = |focus| ["sim", "--focus", focus, "--seed", "5", "--seeds", "6"];
     Ok(succeeds(harness(root).args(seeds))?
+        && succeeds(harness(root).args(strong("queues")))?
+        && succeeds(harness(root).args(strong("ties")))?
         && succeeds(harness(root).args(moving))?
         && succeeds(harness(root).args(["search", "--failed", "--part", &failed]))?)
 }

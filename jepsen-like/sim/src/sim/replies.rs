@@ -283,10 +283,10 @@ impl Replies {
         })
     }
 
-    /// The states of a row in all log entries.
-    pub(super) fn logged_states<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = &'a State> {
+    /// The changes of a row in all log entries.
+    pub(super) fn logged_changes<'a>(&'a self, row: &'a Row) -> impl Iterator<Item = &'a Change> {
         let entries = self.facts.entries.of_row(row).iter();
-        entries.filter_map(move |it| Some(&it.change_of(row)?.state))
+        entries.filter_map(move |it| it.change_of(row))
     }
 
     /// The newest version of a register in the entries that a token covers, as an etag.

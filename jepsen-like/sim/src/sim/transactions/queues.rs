@@ -390,8 +390,8 @@ impl Queues {
     pub(super) fn check(mut self, world: &mut World) -> Vec<String> {
         self.add_unacknowledged_writes(world);
         for row in &self.rows {
-            for state in world.replies.logged_states(row) {
-                self.history.note_logged(row, state);
+            for change in world.replies.logged_changes(row) {
+                self.history.note_logged(change);
             }
         }
         let describe = |number: usize| format!("request {number}: {:?}", self.requests[number]);

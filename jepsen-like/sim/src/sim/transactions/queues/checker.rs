@@ -3,8 +3,8 @@
 //! An etag starts with a *stamp*, and the stamps order the versions of a row. The checker knows the versions in replies and in log entries.
 //! It lacks a version only if its writer got no reply and the same ballot overwrote it. The strong versions then have a gap.
 //!
-//! A version is *confirmed* if it is a strong write, or a strong operation has shown it. Every later write builds on a confirmed version. Any
-//! other version is a weak write, which a strong write may or may not have absorbed.
+//! A version is *confirmed* if it is a strong write, a strong operation has shown it, or it was logged as chosen. Every later write builds on
+//! a confirmed version. Any other version is a weak write, which a strong write may or may not have absorbed.
 //!
 //! A transaction is validated by etags, which a touch keeps. The expiry that it reads can therefore be older than that of a completed touch.
 
@@ -14,9 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::Row;
+use hansa_consistency::record::Change;
 use hansa_consistency::transaction::{Condition, Observed, Write};
-use hansa_consistency::value::State;
-use hansa_consistency::version::{STAMP_BYTES, Stamp};
+use hansa_consistency::version::{Ballot, STAMP_BYTES, Stamp};
 
 use crate::sim::node::EPOCH_MS;
 use crate::sim::rare::{Case, Counts};
@@ -92,7 +92,8 @@ pub(super) struct History {
     pub(super) weak_writes: Vec<(Row, Write)>,
     /// The rows that can skip strong versions.
     pub(super) rows_with_gaps: BTreeSet<Row>,
-    logged: Vec<(Row, Observed)>,
+    /// The versions in log entries, and whether each was logged as chosen.
+    logged: Vec<(Row, Observed, bool)>,
 }
 
 /// An etag without the suffix of an expired value. The stamp of a row that was never written is empty.
@@ -168,14 +169,15 @@ struct RowCheck<'a> {
 }
 
 impl History {
-    /// Notes a state that a log entry has.
-    pub(super) fn note_logged(&mut self, row: &Row, state: &State) {
+    /// Notes a change in a log entry.
+    pub(super) fn note_logged(&mut self, Change { row, state, chosen }: &Change) {
         let version = Observed {
             value: state.bytes().cloned(),
             etag: state.etag(),
             expires_at: state.expires_at(),
         };
-        self.logged.push((row.clone(), version));
+        self.logged
+            .push((row.clone(), version, *chosen != Ballot::ZERO));
     }
 
     /// Whether a step has the version that a request has written to a row.
@@ -328,7 +330,8 @@ impl RowCheck<'_> {
     fn collect_versions(&mut self) {
         let (history, row) = (self.history, self.row);
         self.learn(&Bytes::new(), &None, None, None);
-        for (_, it) in history.logged.iter().filter(|it| it.0 == *row) {
+        for (_, it, is_chosen) in history.logged.iter().filter(|it| it.0 == *row) {
+            self.version(&it.etag).is_confirmed |= is_chosen;
             self.learn(&it.etag, &it.value, Some(it.expires_at), None);
         }
         for (request, _, it) in history.shown.iter().filter(|it| it.1 == *row) {
@@ -587,7 +590,7 @@ impl RowCheck<'_> {
 #[cfg(test)]
 mod tests {
     use hansa_consistency::key::KeyspaceId;
-    use hansa_consistency::version::{Ballot, Tag};
+    use hansa_consistency::version::Tag;
 
     use super::*;
 
@@ -708,7 +711,7 @@ mod tests {
     fn checker_requires_a_kept_expiry_to_include_an_earlier_touch() {
         for (days, rules) in [(2, ""), (1, "Q5")] {
             let mut history = in_turn(vec![put(1), touch(1, 2), put_if(2, Vec::new(), true)]);
-            history.logged.push((row("x"), found(2, days)));
+            history.logged.push((row("x"), found(2, days), true));
             assert_eq!(violated(&history), rules);
         }
     }
