@@ -231,15 +231,12 @@ impl StrongValue {
         match step {
             IntentStep::Prepare(prepare) => {
                 let outcome = self.prepare(prepare, operation, index, place);
-                let is_prepared = matches!(outcome, Outcome::Done { .. });
-                match is_prepared {
+                match matches!(outcome, Outcome::Done { .. }) {
                     true => self.locks.withdraw(prepare.priority),
                     false => self.locks.claim(prepare.priority, operation, place),
                 }
                 // A rejection must be final, because the coordinator then aborts without a decision in the record.
-                if let Some(id) = operation.request
-                    && is_prepared
-                {
+                if let Some(id) = operation.request {
                     self.remember(id, outcome.clone(), place);
                 }
                 return outcome;
