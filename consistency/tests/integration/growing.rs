@@ -172,7 +172,7 @@ mod copying {
     /// A cluster of the given nodes that holds `ROWS` rows. The nodes are chosen from five regions of five nodes each. Every second row
     /// is written at the strong level.
     fn filled(nodes: &str, replicas: u16) -> Play {
-        let mut play = Play::new(Default::default());
+        let mut play = Play::new();
         play.run("cluster regions=5 nodes=5 keep=100000 page=65536");
         play.run(&format!(
             "found {nodes} shards={SHARDS} replicas={replicas}"
@@ -291,7 +291,7 @@ mod copying {
 
     #[test]
     fn an_initial_copy_finishes_even_if_clients_write_faster_than_the_copy_rate() {
-        let mut play = Play::new(Default::default());
+        let mut play = Play::new();
         play.run("cluster nodes=2");
         play.run("found a1,b1,c1");
         play.run("move a1 a2,b1,c1 rate=400000");
