@@ -40,7 +40,7 @@ use super::document::Facts;
 use super::parts::{Document, PartResults};
 use super::peer::Setup;
 use super::turns::{self, Action, Cluster, Load, Operation, Samples, stop};
-use super::versions::{Comparison, THROUGHPUT_RATIO_MIN, Workload, compare_workloads};
+use super::versions::{Comparison, THROUGHPUT_RATIO_MIN, Workload, compare};
 
 /// The minimum number of two-key transactions per second, relative to strong puts.
 const TRANSACTIONS_PER_PUT_MIN: f64 = 0.1;
@@ -196,8 +196,7 @@ impl Document<Results> {
                 let mut loads = Workload::value_variants().to_vec();
                 loads.retain(|load| !load.is_delayed());
                 let time = Duration::from_secs(1);
-                let measured =
-                    compare_workloads(setup, facts, baseline, &loads, plan.rounds, time).await?;
+                let measured = compare(setup, facts, baseline, &loads, plan.rounds, time).await?;
                 results.plain.insert(measured).document.bars.clone()
             }
             (Part::Plain, None) => {

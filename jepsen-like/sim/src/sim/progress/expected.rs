@@ -9,7 +9,7 @@ use hansa_jepsen_check::random::Random;
 use super::situation::Situation;
 use crate::sim::outages::conditions::Case;
 use crate::sim::profile::{Profile, Shape};
-use crate::sim::simulate_with_report;
+use crate::sim::simulate;
 
 struct ExpectedFailure {
     cause: &'static str,
@@ -33,7 +33,7 @@ pub fn fixed_failures() -> Vec<&'static str> {
     let is_fixed = |entry: &&ExpectedFailure| {
         let profile = Profile::of(1, Some(Shape::Busy));
         let setup = entry.example.setup(profile, &mut Random::new(1));
-        let (_, reports) = simulate_with_report(1, setup, Rules::default(), &[]);
+        let (_, reports) = simulate(1, setup, Rules::default(), &[]);
         !reports.expected_failures.contains(entry.cause)
     };
     let fixed = EXPECTED_FAILURES.iter().filter(is_fixed);

@@ -3,6 +3,7 @@ use hansa_consistency::request::{Reason, Receipt};
 use hansa_jepsen_check::history::Level as Asked;
 
 use super::*;
+use crate::sim::clients::SHARDS;
 
 fn reply(answer: Answer, staleness_ms: Option<u64>) -> Result<Reply, Refusal> {
     Ok(Reply {
