@@ -10,7 +10,7 @@ use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use crate::settings::{TopologySettings, TopologySpec};
+use crate::settings::TopologySettings;
 use crate::store::directory::replace_file;
 
 const HEADER: &str =

@@ -27,12 +27,12 @@ use hansa_consistency::message::{
 use hansa_consistency::register::proposer::Eventual;
 use hansa_consistency::register::{
     Action, Alteration, Batch, Combined, Executed, Expect, Operation, Outcome, Promise, Promises,
-    ReadAnswer, StrongValue, Watermark,
+    ReadAnswer, StrongValue,
 };
 use hansa_consistency::request::{
     Answer, Applied, Found, Reason, Refusal, Reply, Scan, ScannedRow,
 };
-use hansa_consistency::roster::{Acceptor, Decree, Roster, Tail};
+use hansa_consistency::roster::{Decree, Roster, Tail};
 use hansa_consistency::sketch::Symbols;
 use hansa_consistency::tombstone::{Collect, Collected, Finding, Step, Tombstone};
 use hansa_consistency::transaction::{IntentAnswer, IntentStep};
@@ -450,20 +450,6 @@ fn log_messages() -> Vec<Message> {
     };
     vec![
         Message::Snapshot(page),
-        Message::Readmit(Readmit {
-            shard,
-            epoch: vote().epoch,
-            ballot: ballot(8),
-            after: Bytes::from_static(b"after"),
-            logs: vec![prefix(3)],
-        }),
-        Message::Handover(Handover {
-            shard,
-            epoch: vote().epoch,
-            after: Bytes::new(),
-            slots: vec![(Bytes::from_static(b"slot"), Bytes::from_static(b"record"))],
-            rest: Some(rest),
-        }),
         Message::Append(Append {
             shard,
             run: run(),
