@@ -703,12 +703,10 @@ fn decrees() -> impl Iterator<Item = Decree> {
     let (shard, origin, known) = (shard(), origin(), roster());
     let (one, other) = (ballot(1), ballot(2));
     let held = known.ends().clone();
-    let closing = [None, Some(NodeId(1))];
-    let asked = closing.map(|closing| Decree::Prepare {
+    let asked = [Decree::Last {
         ballot: one,
         known: roster(),
-        closing,
-    });
+    }];
     let accepted = [None, Some((other, roster()))];
     let promised = accepted.map(|accepted| Decree::Promised {
         ballot: one,
