@@ -145,7 +145,7 @@ impl Clock {
     }
 
     /// A recent value within the reserved bound, which can leave the node without waiting for a new bound to be stored.
-    pub fn within_reserve(&self) -> Hlc {
+    pub(crate) fn within_reserve(&self) -> Hlc {
         self.last.min(self.reserved)
     }
 
@@ -214,7 +214,7 @@ impl Clock {
 ///
 /// # Errors
 /// [`ClockAhead`] if the value is further ahead.
-pub fn check_ahead(now: Now, remote: Hlc) -> Result<(), ClockAhead> {
+pub(crate) fn check_ahead(now: Now, remote: Hlc) -> Result<(), ClockAhead> {
     let ahead_ms = remote.ms().saturating_sub(now.wall_ms);
     if ahead_ms > CLOCK_AHEAD_MAX_MS {
         return Err(ClockAhead { ahead_ms });

@@ -347,7 +347,7 @@ impl Decoder {
     ///
     /// # Errors
     /// [`DecodeError::Malformed`] if the number does not fit.
-    pub fn small<T: TryFrom<u64>>(&mut self, what: &'static str) -> Decoded<T> {
+    pub(crate) fn small<T: TryFrom<u64>>(&mut self, what: &'static str) -> Decoded<T> {
         T::try_from(self.number(what)?).map_err(|_| DecodeError::Malformed { what })
     }
 

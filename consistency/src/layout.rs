@@ -35,7 +35,7 @@ use crate::version::{Origin, Seq};
 /// The key of the upper bound on the timestamps that this node has issued. The clock resumes there after a restart.
 pub const CLOCK: &[u8] = b"clock";
 /// The key of the *agreed time*: the latest cluster time that this node knows to be established. It is written together with [`CLOCK`].
-pub const AGREED: &[u8] = b"agreed";
+pub(crate) const AGREED: &[u8] = b"agreed";
 /// The key of the milliseconds by which this node's wall clock has jumped ahead of cluster time.
 pub(crate) const WALL_LEAD: &[u8] = b"wall-lead";
 /// The key of the schedule for adopting a jump of the wall clocks.
@@ -49,7 +49,7 @@ pub const FORMAT: &[u8] = b"format";
 /// The key of the newest configuration that is known to be chosen.
 pub const CONFIGURATION: &[u8] = b"configuration";
 /// The key of this store's ID and its votes on the next configuration.
-pub const CHAIN: &[u8] = b"chain";
+pub(crate) const CHAIN: &[u8] = b"chain";
 /// The key of the newest rebalancing stage that this store has completed.
 pub const STAGE: &[u8] = b"stage";
 /// The key prefix of the shards whose records are being deleted.
@@ -66,7 +66,7 @@ pub(crate) const UNRECOVERABLE: &[u8] = b"unrecoverable/";
 /// was emptied or rolled back.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The key of the store sequence (see `SEQUENCE`) up to which peers have confirmed that the store has lost nothing.
-pub const SURE: &[u8] = b"sure";
+pub(crate) const SURE: &[u8] = b"sure";
 /// The key of the record of the starts in which only some peers have confirmed the store.
 pub(crate) const UNCONFIRMED: &[u8] = b"unconfirmed";
 /// The key that exists from the detection of a data loss until readmission.
@@ -76,12 +76,12 @@ pub(crate) const PARTIAL_LOSS: &[u8] = b"partial-loss";
 /// The key of the incarnation that the store had when it was readmitted.
 pub const READMITTED: &[u8] = b"readmitted";
 /// The key of the origins under which this node has written logs.
-pub const ORIGINS: &[u8] = b"origins";
+pub(crate) const ORIGINS: &[u8] = b"origins";
 /// The key of the closed timestamps: the times up to which each peer's writes are applied.
-pub const SAFE: &[u8] = b"safe";
+pub(crate) const SAFE: &[u8] = b"safe";
 /// The key of the closed timestamps of unresponsive writers. Other replicas in such a writer's region *vouch* for it: they state that
 /// it has written nothing beyond its seal.
-pub const VOUCHED: &[u8] = b"vouched";
+pub(crate) const VOUCHED: &[u8] = b"vouched";
 /// The key prefix of the start numbers and store sequences seen from each peer. A *start number* increases with each restart.
 pub const SEEN: &[u8] = b"seen/";
 /// The key prefix of shard epochs. A shard's *epoch* changes when one of its replicas recovers lost votes.
@@ -92,7 +92,7 @@ pub const SNAPSHOT: &[u8] = b"snapshot/";
 pub const FORGOTTEN: &[u8] = b"forgotten/";
 /// The key that exists if this store replaced an intact store after an eviction. Such a store has no rows at first, but still knows
 /// where its region decided that logs end.
-pub const REMEMBERS: &[u8] = b"remembers";
+pub(crate) const REMEMBERS: &[u8] = b"remembers";
 /// The key that exists until the node has merged the *late writes* of its outdated store: the writes that the node acknowledged and that no
 /// other region received.
 pub const LATE: &[u8] = b"late";
@@ -107,9 +107,9 @@ pub(crate) const SETTLED: &[u8] = b"settled";
 /// The key prefix of the seals of each shard's writers.
 pub const SEALS: &[u8] = b"seals/";
 /// The key prefix of rosters.
-pub const ROSTER: &[u8] = b"roster/";
+pub(crate) const ROSTER: &[u8] = b"roster/";
 /// The key prefix of this node's votes on rosters.
-pub const FENCE: &[u8] = b"fence/";
+pub(crate) const FENCE: &[u8] = b"fence/";
 /// The common prefix of the next three keys.
 pub(crate) const INDEX_METADATA: &[u8] = b"index";
 /// The key of the configuration version that has last changed the list of indexes.
@@ -154,7 +154,7 @@ pub fn seals(shard: ShardId) -> Bytes {
 }
 
 /// The shard of a key made by [`seals`].
-pub fn seals_of(key: &[u8]) -> Option<ShardId> {
+pub(crate) fn seals_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(SEALS)?)
 }
 
@@ -257,7 +257,7 @@ pub fn conflict_number(key: &[u8]) -> Option<u64> {
 }
 
 /// The key of the index record that points to the last conflict in which node `loser` lost a write to `row`.
-pub fn conflict_of(row: &Row, loser: NodeId) -> Bytes {
+pub(crate) fn conflict_of(row: &Row, loser: NodeId) -> Bytes {
     let name = [row.as_bytes(), &loser.0.to_be_bytes()[..]].concat();
     named(&[b"r", &xxhash_rust::xxh3::xxh3_128(&name).to_be_bytes()])
 }
@@ -296,12 +296,12 @@ pub fn epoch_of(key: &[u8]) -> Option<ShardId> {
 }
 
 /// The shard of a key made by [`snapshot`].
-pub fn snapshot_of(key: &[u8]) -> Option<ShardId> {
+pub(crate) fn snapshot_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(SNAPSHOT)?)
 }
 
 /// The shard of a key made by [`forgotten`].
-pub fn forgotten_of(key: &[u8]) -> Option<ShardId> {
+pub(crate) fn forgotten_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(FORGOTTEN)?)
 }
 
@@ -311,7 +311,7 @@ pub fn leaving_of(key: &[u8]) -> Option<ShardId> {
 }
 
 /// The shard of a key made by [`history`].
-pub fn history_of(key: &[u8]) -> Option<ShardId> {
+pub(crate) fn history_of(key: &[u8]) -> Option<ShardId> {
     shard_of(key.strip_prefix(HISTORY)?)
 }
 
@@ -344,12 +344,12 @@ fn shard_of(name: &[u8]) -> Option<ShardId> {
 }
 
 /// The node of a key made by [`seen`].
-pub fn seen_of(key: &[u8]) -> Option<NodeId> {
+pub(crate) fn seen_of(key: &[u8]) -> Option<NodeId> {
     node_of(key.strip_prefix(SEEN)?)
 }
 
 /// The node of a key made by [`renewed`].
-pub fn renewed_of(key: &[u8]) -> Option<NodeId> {
+pub(crate) fn renewed_of(key: &[u8]) -> Option<NodeId> {
     node_of(key.strip_prefix(RENEWED)?)
 }
 

@@ -47,7 +47,7 @@ pub const ATOMIC_CHANGES_MAX: usize = 100;
 
 /// The maximum total size of an atomic write's keys and values, in bytes. The write is one log entry, and must be no larger than an
 /// entry that holds the largest allowed value.
-pub const ATOMIC_BYTES_MAX: usize = VALUE_BYTES_MAX;
+pub(crate) const ATOMIC_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The maximum total size of a bundle's sort keys and values, in bytes. A *bundle* stores all registers of a partition key as one object,
 /// and every strong write carries the whole bundle.
@@ -81,7 +81,7 @@ pub const CLOCK_AHEAD_MAX_MS: u64 = 500;
 
 /// Between observations, the *agreed time*, a lower bound of cluster time, advances more slowly than a clock. This divisor sets the
 /// slowdown: 10 means one tenth. It covers a time daemon that speeds up one machine's monotonic clock, which chrony does by up to 8.3%.
-pub const CLOCK_SLOWED: i64 = 10;
+pub(crate) const CLOCK_SLOWED: i64 = 10;
 
 /// Cluster time approaches calendar time by running faster or slower. This divisor sets the difference: 100 means one hundredth.
 pub const CLOCK_SLEW: i64 = 100;
@@ -91,7 +91,7 @@ pub const CLOCK_SLEW: i64 = 100;
 pub const CLOCK_JUMP_MS: u64 = 60_000;
 
 /// Cluster time adopts a jump that has lasted for this many milliseconds.
-pub const CLOCK_JUMP_ADOPTED_MS: u64 = 3_600_000;
+pub(crate) const CLOCK_JUMP_ADOPTED_MS: u64 = 3_600_000;
 
 /// How long writes wait after startup for a majority of regions to report their clocks, in milliseconds. The wait is long enough for a
 /// second heartbeat, in case the first is lost.
@@ -99,11 +99,11 @@ pub const CLOCKS_HEARD_MS: u64 = HEARTBEAT_IDLE_MS + 500;
 
 /// Writes skip the wait of `CLOCKS_HEARD_MS` if the wall clock is within this many milliseconds of the clock value that was stored
 /// before the restart. If the clock is wrong, peers then reject this node's writes for at most this long.
-pub const CLOCK_TRUSTED_MS: u64 = 10_000;
+pub(crate) const CLOCK_TRUSTED_MS: u64 = 10_000;
 
 /// If this node's clock is so far ahead that peers would reject its timestamps, writes wait for up to this many milliseconds. They are
 /// rejected if the wait would be longer. Each quick restart advances the clock by [`CLOCK_RESERVE_MS`].
-pub const CLOCK_WAITED_MS: u64 = 2000;
+pub(crate) const CLOCK_WAITED_MS: u64 = 2000;
 
 /// A node stores an upper bound on the timestamps that it issues. This is how far the bound is ahead of the newest issued timestamp, in
 /// milliseconds.
@@ -158,7 +158,7 @@ pub(crate) const REQUEST_ID_CACHE_BYTES: usize = 4 << 20;
 pub(crate) const REQUEST_ID_LINK_BYTES_MIN: usize = 128 << 10;
 
 /// The maximum size of the entries in one response to a pull, in bytes. It is well below the 4 MiB message limit.
-pub const PULL_BYTES_MAX: usize = 1 << 20;
+pub(crate) const PULL_BYTES_MAX: usize = 1 << 20;
 
 /// The size in bytes at which a push takes no further entries. Even if the last entry has a value of
 /// [`VALUE_BYTES_MAX`], the push is well below the 4 MiB message limit.
@@ -170,44 +170,44 @@ pub const PUSH_AGAIN_MS: u64 = 100;
 
 /// The maximum number of a node's entries that wait in memory for a majority of the region's replicas. Further writes
 /// are rejected as overloaded.
-pub const UNCOMMITTED_ENTRIES_MAX: usize = 65_536;
+pub(crate) const UNCOMMITTED_ENTRIES_MAX: usize = 65_536;
 
 /// The approximate maximum size of the uncommitted entries, in bytes.
-pub const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// The maximum number of concurrent pulls per peer for catching up.
 pub const PULLS_PER_PEER_MAX: usize = 8;
 
 /// The maximum number of concurrent pulls per peer for waiting sessions. The limit is separate, so that sessions do not
 /// queue behind catch-up pulls.
-pub const SESSION_PULLS_PER_PEER_MAX: usize = 64;
+pub(crate) const SESSION_PULLS_PER_PEER_MAX: usize = 64;
 
 /// The maximum number of lagging shards per peer that wait for a pull. A later exchange finds any further shards again.
-pub const LAGS_PER_PEER_MAX: usize = 4096;
+pub(crate) const LAGS_PER_PEER_MAX: usize = 4096;
 
 /// The maximum number of out-of-order pushes that are tracked per peer. Even under load, fewer pushes than this arrive out of order between
 /// two heartbeats. If more do, the peer's next heartbeat reports the log positions that they covered.
-pub const EARLY_PUSHES_MAX: usize = 1024;
+pub(crate) const EARLY_PUSHES_MAX: usize = 1024;
 
 /// The default limit on the log entries that a node retains for lagging replicas, in bytes. At the limit, a node whose
 /// entries reach no other replica rejects eventual writes.
 pub const LOG_BYTES: u64 = 1 << 30;
 
 /// The default time for which a log retains entries for lagging replicas, in seconds. Three days cover a weekend.
-pub const LOG_AGE_S: u64 = 72 * 3600;
+pub(crate) const LOG_AGE_S: u64 = 72 * 3600;
 
 /// The default size limit of the change history across all keyspaces, in bytes.
 pub const HISTORY_BYTES: u64 = 64 << 20;
 
 /// The approximate number of segments in the change history. It is truncated by segment, so it can exceed its age limit
 /// by one segment.
-pub const HISTORY_SEGMENTS: u32 = 16;
+pub(crate) const HISTORY_SEGMENTS: u32 = 16;
 
 /// The minimum time for which an entry stays in the change history regardless of the size limit, in milliseconds.
 pub const HISTORY_LEAST_MS: u64 = 5000;
 
 /// The least size assumed for a history entry whose actual size is unknown after a restart, in bytes.
-pub const HISTORY_ENTRY_BYTES: u64 = 256;
+pub(crate) const HISTORY_ENTRY_BYTES: u64 = 256;
 
 /// The lag of the *stable timestamp* beyond which a change stream names the nodes that hold it back, in milliseconds. The stable
 /// timestamp is the time up to which every replica has all writes. The normal lag is two heartbeats plus their network delays.
@@ -243,7 +243,7 @@ pub(crate) const CLOCK_SAMPLES_MAX: usize = 64;
 pub const CHANGES_READ_AHEAD_BYTES: usize = 4096;
 
 /// The number of shards that one step checks for log truncation.
-pub const LOGS_LOOKED_AT: usize = 256;
+pub(crate) const LOGS_LOOKED_AT: usize = 256;
 
 /// The minimum time for which a tombstone is kept, in milliseconds. It must outlast anything in flight that could bring the row back: a
 /// restore into the same cluster, a retried request or a page of copied rows.
@@ -254,11 +254,11 @@ pub const COLLECT_LOOK_MS: u64 = 500;
 
 /// The pause before a search for tombstones continues within a shard, in milliseconds. It allows 5,000 rows a second, or 1% of the driver's
 /// time.
-pub const COLLECT_STEP_MS: u64 = 50;
+pub(crate) const COLLECT_STEP_MS: u64 = 50;
 
 /// The maximum number of shards that one search for tombstones visits. The search skips many of them, because another replica leads their
 /// collection, or because one of their replicas is unreachable.
-pub const COLLECT_SHARDS_LOOKED: usize = 64;
+pub(crate) const COLLECT_SHARDS_LOOKED: usize = 64;
 
 /// The maximum number of bytes that one search for tombstones reads. Each row counts as its size plus [`COLLECT_ROW_BYTES`].
 pub const COLLECT_BYTES_SEEN: usize = 1 << 16;
@@ -267,11 +267,11 @@ pub const COLLECT_BYTES_SEEN: usize = 1 << 16;
 pub const COLLECT_ROW_BYTES: usize = 256;
 
 /// The maximum number of tombstones that one collection removes.
-pub const COLLECT_ROWS_MAX: usize = 256;
+pub(crate) const COLLECT_ROWS_MAX: usize = 256;
 
 /// Before the tombstone of a row with strong writes is collected, its deletion may have to be proposed through Paxos. This is the maximum
 /// number of deletions that one step proposes.
-pub const COLLECT_ABSORBED_MAX: usize = 16;
+pub(crate) const COLLECT_ABSORBED_MAX: usize = 16;
 
 /// The number of collections that a replica leads at once. The search starts one every `COLLECT_STEP_MS`, and should not have to wait
 /// while a request is repeated.
@@ -279,19 +279,19 @@ pub(crate) const COLLECTIONS_AT_ONCE: usize = 64;
 
 /// How many times in succession a search for tombstones may return to the same rows. Tombstones cannot be collected while the replicas'
 /// votes on them differ. In that case, the node resends or proposes the deletions, and the search checks those rows again.
-pub const COLLECT_TRIES_MAX: u8 = 32;
+pub(crate) const COLLECT_TRIES_MAX: u8 = 32;
 
 /// How long one replica leads a shard's tombstone collection before the next replica takes over, in milliseconds.
-pub const COLLECT_TURN_MS: u64 = 2000;
+pub(crate) const COLLECT_TURN_MS: u64 = 2000;
 
 /// How long a replica may take for one step of a collection before the request is repeated, in milliseconds.
-pub const COLLECT_AGAIN_MS: u64 = 2000;
+pub(crate) const COLLECT_AGAIN_MS: u64 = 2000;
 
 /// The time after which a collection is abandoned, in milliseconds.
-pub const COLLECT_ROUND_MS: u64 = 30_000;
+pub(crate) const COLLECT_ROUND_MS: u64 = 30_000;
 
 /// The time after which an unanswered request for a quota share is repeated, in milliseconds.
-pub const SHARES_AGAIN_MS: u64 = 1000;
+pub(crate) const SHARES_AGAIN_MS: u64 = 1000;
 
 /// The delay between a change to a quota and the check whether its shares must be redistributed among the nodes, in milliseconds. One
 /// check covers all changes in that time, and earlier transfers have arrived by then.
@@ -311,11 +311,11 @@ pub(crate) const SPREAD_SCAN_BYTES: usize = 16 * 1024;
 pub(crate) const SPREAD_SCAN_SHARDS: usize = 64;
 
 /// How long a peer may take to send a page of rows before the next page is requested from other peers, in milliseconds.
-pub const TRANSFER_ROWS_MS: u64 = 10_000;
+pub(crate) const TRANSFER_ROWS_MS: u64 = 10_000;
 
 /// The maximum number of slots that one step deletes. A node that has lost data deletes its slots before it copies the votes of its
 /// peers.
-pub const SLOTS_DROPPED_AT_ONCE: usize = 8192;
+pub(crate) const SLOTS_DROPPED_AT_ONCE: usize = 8192;
 
 /// The maximum number of separate time ranges of lost writes (*gaps*) that are recorded for a node. Beyond it, the oldest ranges are
 /// merged.
@@ -323,7 +323,7 @@ pub const GAPS_MAX: usize = 8;
 
 /// How long a node bypasses relays after a relayed value was not accepted in time, in milliseconds. A *relay* is a replica that
 /// receives a message from another region and forwards it within its own region.
-pub const RELAYS_SHUNNED_MS: u64 = 10_000;
+pub(crate) const RELAYS_SHUNNED_MS: u64 = 10_000;
 
 /// The number of shard groups in a version-vector exchange. Vectors are sent only for the groups whose digests differ.
 pub const EXCHANGE_GROUPS: usize = 16;
@@ -333,7 +333,7 @@ pub const EXCHANGE_SHARDS_MAX: usize = 512;
 
 /// A response in a version-vector exchange takes no further shards once it has this many log positions. A shard has one position for
 /// each of its logs, including the logs of former writers.
-pub const EXCHANGE_PREFIXES_MAX: usize = 16_384;
+pub(crate) const EXCHANGE_PREFIXES_MAX: usize = 16_384;
 
 /// The maximum number of rows in one page of a scan.
 pub const SCAN_ROWS_MAX: usize = 1000;
@@ -351,31 +351,31 @@ pub(crate) const DEAD_RUN_ROWS_MIN: usize = 64;
 pub(crate) const DEAD_RUN_BYTES_MAX: usize = 4 << 20;
 
 /// The number of configuration voters in each region.
-pub const DECIDERS_PER_REGION: usize = 3;
+pub(crate) const DECIDERS_PER_REGION: usize = 3;
 
 /// The approximate timeout of one attempt to decide the next configuration, in milliseconds.
-pub const CHAIN_ATTEMPT_MS: u64 = 2000;
+pub(crate) const CHAIN_ATTEMPT_MS: u64 = 2000;
 
 /// How long a node tries to record a region's eviction or a time range of lost writes in the configuration, in milliseconds.
-pub const PROPOSED_FOR_MS: u64 = 5000;
+pub(crate) const PROPOSED_FOR_MS: u64 = 5000;
 
 /// The approximate pause before a node retries after its ballot for a configuration was rejected, in milliseconds.
-pub const CHAIN_REFUSED_MS: u64 = 600;
+pub(crate) const CHAIN_REFUSED_MS: u64 = 600;
 
 /// The maximum number of messages that a node buffers because they were sent under a configuration version that it does not know yet.
 /// Further messages are dropped.
-pub const EARLY_MESSAGES_MAX: usize = 128;
+pub(crate) const EARLY_MESSAGES_MAX: usize = 128;
 
 /// The interval at which a node checks its progress in a rebalancing, in milliseconds.
-pub const MOVE_STEP_MS: u64 = 50;
+pub(crate) const MOVE_STEP_MS: u64 = 50;
 
 /// How long a node must be unreachable before a rebalancing may continue without it, in milliseconds. Continuing without a node
 /// restarts the current stage, so the time must be longer than a quick restart of the node.
-pub const ABSENT_AFTER_MS: u64 = 3000;
+pub(crate) const ABSENT_AFTER_MS: u64 = 3000;
 
 /// Configuration voters take turns to propose the next rebalancing stage once all nodes have completed the current stage. Each voter
 /// waits this long for the preceding voter, in milliseconds.
-pub const STAGE_TURN_MS: u64 = 1500;
+pub(crate) const STAGE_TURN_MS: u64 = 1500;
 
 /// The default rate at which a node copies data during rebalancing, and its change history after a data loss. It is limited because the
 /// same disks and links serve clients.
@@ -384,13 +384,13 @@ pub const COPY_BYTES_PER_SECOND: std::num::NonZeroU64 =
 
 /// A rate-limited copy that has been idle may exceed its rate to make up for at most this much idle time, in milliseconds. Without this
 /// allowance, the round trip after each pause would keep the copy below its rate.
-pub const COPY_MADE_UP_MS: u64 = 500;
+pub(crate) const COPY_MADE_UP_MS: u64 = 500;
 
 /// The maximum number of shards whose state a node requests from other replicas at once.
-pub const TRANSFER_SHARDS_MAX: usize = 64;
+pub(crate) const TRANSFER_SHARDS_MAX: usize = 64;
 
 /// The size in bytes at which a page of votes takes no further records.
-pub const TRANSFER_PAGE_BYTES: usize = 64 << 10;
+pub(crate) const TRANSFER_PAGE_BYTES: usize = 64 << 10;
 
 /// A page of change history is this many times as large as a page of votes, and proportionally fewer pages are in flight. The store seeks
 /// in all of its tables for each page and reads up to 64 KiB beyond the page's end, so small pages multiply the sender's reads.
@@ -401,59 +401,55 @@ pub const TRANSFER_AGAIN_MS: u64 = 2000;
 
 /// The retry interval for a page of votes after a data loss, in milliseconds. All votes are copied then, so the
 /// interval must cover the pages in flight on a slow link. [`TRANSFER_AGAIN_MS`] applies instead once a later heartbeat has been echoed.
-pub const LOST_VOTES_AGAIN_MS: u64 = 10_000;
+pub(crate) const LOST_VOTES_AGAIN_MS: u64 = 10_000;
 
 /// The retry interval for a page of votes while a node that lost data is still fetching the log entries that it wrote before the loss,
 /// in milliseconds.
-pub const OWN_LOGS_AGAIN_MS: u64 = 500;
+pub(crate) const OWN_LOGS_AGAIN_MS: u64 = 500;
 
 /// If a shard transfer cannot copy the votes on a row, the node runs a Paxos round for that row instead. This is the maximum number of such
 /// rounds in progress.
-pub const TRANSFER_PROPOSED_MAX: usize = 64;
+pub(crate) const TRANSFER_PROPOSED_MAX: usize = 64;
 
 /// The minimum wait before a node proposes a row whose votes it could not copy, in milliseconds. Usually the node has promised a higher
 /// ballot to an operation in progress, and is about to accept that operation's value. A proposal from each new replica would preempt
 /// the operation.
-pub const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
+pub(crate) const TRANSFER_PROPOSE_AFTER_MS: u64 = 500;
 
 /// The number of records that one step deletes from shards that have left the node.
-pub const DELETED_AT_ONCE: usize = 1024;
-
-/// The maximum number of logs whose ends are recorded in rosters, over all rosters. A heartbeat carries whole rosters, and must fit in
-/// a 4 MiB message.
-pub const ENDED_LOGS_MAX: usize = 200_000;
+pub(crate) const DELETED_AT_ONCE: usize = 1024;
 
 /// Limits how many local rows a replica reads to apply one page of a shard transfer. The limit is the number of rows in the page, plus
 /// the page size limit divided by this number of bytes.
 pub const TRANSFER_ROW_BYTES: usize = 128;
 
 /// The heartbeat interval while no request is waiting, in milliseconds.
-pub const HEARTBEAT_IDLE_MS: u64 = 1000;
+pub(crate) const HEARTBEAT_IDLE_MS: u64 = 1000;
 
 /// How long writes wait at startup for peers to confirm that the node's store has lost no data, in milliseconds. After that, the node
 /// starts new logs, which all replicas must then track.
-pub const START_ANSWERED_MS: u64 = 2000;
+pub(crate) const START_ANSWERED_MS: u64 = 2000;
 
 /// The interval of background maintenance, in milliseconds.
-pub const UPKEEP_MS: u64 = 1000;
+pub(crate) const UPKEEP_MS: u64 = 1000;
 
 /// The maintenance interval while a node recovers lost data, in milliseconds. It is shorter because the node serves few
 /// requests until it has recovered.
-pub const UPKEEP_LOST_MS: u64 = 100;
+pub(crate) const UPKEEP_LOST_MS: u64 = 100;
 
 /// The interval of the heartbeats to a peer while a request at that peer is waiting for them, in milliseconds.
-pub const HEARTBEAT_BUSY_MS: u64 = 20;
+pub(crate) const HEARTBEAT_BUSY_MS: u64 = 20;
 
 /// A heartbeat takes no further shards once it lists this many logs. The remaining shards go into the next heartbeat. At about 25 bytes
 /// per log, a heartbeat is well below the 4 MiB message limit.
-pub const HEARTBEAT_LOGS_MAX: usize = 1 << 15;
+pub(crate) const HEARTBEAT_LOGS_MAX: usize = 1 << 15;
 
 /// How long a node keeps sending frequent heartbeats to a peer that requested them, in milliseconds.
-pub const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
+pub(crate) const HEARTBEAT_BUSY_FOR_MS: u64 = 200;
 
 /// The minimum interval between two writes of the *closed timestamps*, in milliseconds. These are the times up to which each peer's
 /// writes are applied. They are stored together with other disk writes.
-pub const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
+pub(crate) const CLOSED_TIMESTAMPS_STORE_MS: u64 = 1000;
 
 /// The time without a message after which a peer counts as unreachable, in milliseconds.
 pub const PEER_SILENT_MS: u64 = 3500;
@@ -464,56 +460,56 @@ pub(crate) const REGION_AWAY_MS: u64 = 2 * PEER_SILENT_MS;
 
 /// The minimum time for which a session request waits locally before it is forwarded, in milliseconds. It applies if
 /// waiting is predicted to be faster than forwarding. The request waits for twice the predicted time if that is longer.
-pub const SESSION_WAIT_MIN_MS: u64 = 100;
+pub(crate) const SESSION_WAIT_MIN_MS: u64 = 100;
 
 /// The timeout of one attempt of a strong operation, in round trips to its quorum. The next attempt uses a new ballot.
-pub const ATTEMPT_ROUND_TRIPS: u32 = 3;
+pub(crate) const ATTEMPT_ROUND_TRIPS: u32 = 3;
 
 /// The minimum timeout of one attempt of a strong operation, in milliseconds.
-pub const ATTEMPT_MS_MIN: u64 = 400;
+pub(crate) const ATTEMPT_MS_MIN: u64 = 400;
 
 /// The margin for syncs and CPU load in the timeout of a batch that another node executes for its coordinator, in milliseconds. The
 /// batch is proposed again after 1.25 times its expected duration plus this margin.
-pub const DELEGATE_HEDGE_MS: u64 = 50;
+pub(crate) const DELEGATE_HEDGE_MS: u64 = 50;
 
 /// The size limit for *delegation*, in bytes. In delegation, a replica in another region (the *delegate*) executes a batch, which saves
 /// a round trip. A delegated batch carries the old value to the delegate and the new value back. If the two exceed this limit, the
 /// batch uses the prepare phase, which sends only the new value. The limit is far below the message limit.
-pub const DELEGATE_BYTES_MAX: usize = 256 << 10;
+pub(crate) const DELEGATE_BYTES_MAX: usize = 256 << 10;
 
 /// The number of consecutive delegated batches (see `DELEGATE_BYTES_MAX`) that a replica may leave unanswered before proposers avoid it.
-pub const DELEGATE_MISSES_MAX: u8 = 2;
+pub(crate) const DELEGATE_MISSES_MAX: u8 = 2;
 
 /// How long a proposer avoids a replica that left its last delegated batches unanswered (see `DELEGATE_BYTES_MAX`), in milliseconds.
-pub const DELEGATE_SHUNNED_MS: u64 = 5000;
+pub(crate) const DELEGATE_SHUNNED_MS: u64 = 5000;
 
 /// A delegated batch (see `DELEGATE_BYTES_MAX`) can pass through several replicas and return along the same route. This is the time allowed
 /// for each additional replica, in milliseconds. Each replica syncs its disk once in each direction.
-pub const DELEGATE_STEP_MS: u64 = 20;
+pub(crate) const DELEGATE_STEP_MS: u64 = 20;
 
 /// How long nodes keep sending a contended row's operations to the row's *owner*, in milliseconds. The owner is the coordinator whose
 /// ballot last won the row. After this time, each node proposes its own operations again, which takes fewer round trips without
 /// contention.
-pub const OWNER_KEPT_MS: u64 = 2000;
+pub(crate) const OWNER_KEPT_MS: u64 = 2000;
 
 /// If two nodes compete to be a row's owner, the node with the shorter round trip to a quorum has priority. The times are compared in
 /// units of this many milliseconds, and the lower node ID breaks a tie.
-pub const OWNER_RANK_MS: u128 = 10;
+pub(crate) const OWNER_RANK_MS: u128 = 10;
 
 /// How many times a row's owner retries immediately after a rejection while other nodes are waiting for it. After that, the owner backs
 /// off like any other proposer.
-pub const OWNER_ATTEMPTS_MAX: u32 = 16;
+pub(crate) const OWNER_ATTEMPTS_MAX: u32 = 16;
 
 /// How many times a node sends the same batch to an owner that has gone silent before it proposes the batch itself. The node retries
 /// first because its own proposal would compete with the owner's ballots.
-pub const OWNER_ASKED_MAX: usize = 2;
+pub(crate) const OWNER_ASKED_MAX: usize = 2;
 
 /// How long a node at first keeps sending the same batch to an owner that is not silent, in milliseconds. It covers the retries of an
 /// overloaded owner, and leaves a request with the default deadline enough time for a proposal of its own node.
 pub(crate) const OWNER_WAIT_MS: u64 = 3000;
 
 /// The maximum number of rows whose owner a node tracks.
-pub const OWNERS_MAX: usize = 4096;
+pub(crate) const OWNERS_MAX: usize = 4096;
 
 /// The number of rows for which a node remembers when it last forwarded a batch, and when it last agreed to a collection. All other rows
 /// share one upper bound, which can needlessly delay a batch or a collection. The limit covers several round trips at the highest rate of
@@ -526,20 +522,20 @@ pub const GROUPS_AWAY_MAX: usize = 4;
 
 /// The number of batches per row that a coordinator sends to the row's owner without delay. Further batches wait for part of a round
 /// trip, so that operations that arrive together share a batch.
-pub const GROUPS_AWAY_AT_ONCE: usize = 2;
+pub(crate) const GROUPS_AWAY_AT_ONCE: usize = 2;
 
 /// A row's strong value records the recent batches that it contains, so that no batch is applied twice. This is the number of recorded
 /// batches per proposer. A coordinator delays a new batch that would be this many batches ahead of its oldest batch in flight for the row.
-pub const GROUPS_KEPT_MAX: usize = 16;
+pub(crate) const GROUPS_KEPT_MAX: usize = 16;
 
 /// The maximum number of batches from other coordinators that a row's owner proposes under one ballot. The same limit applies to the
 /// batches that wait for the next ballot. Further batches get no response, so their own coordinators propose them. Each node
 /// contributes up to [`GROUPS_AWAY_MAX`] batches.
-pub const HANDED_MAX: usize = 256;
+pub(crate) const HANDED_MAX: usize = 256;
 
 /// How long an owner retries another coordinator's batch with new ballots, in milliseconds. It is longer than that
 /// coordinator waits for a response.
-pub const HANDED_FOR_MS: u64 = 3000;
+pub(crate) const HANDED_FOR_MS: u64 = 3000;
 
 /// The size of written values at which a batch takes no further operations, in bytes. The batch and the value to which it is applied must
 /// stay well below the 4 MiB message limit.
@@ -547,22 +543,22 @@ pub const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum size of a batch that is sent to another coordinator, including the sender's local state of the row, in bytes. The largest
 /// possible batch fits.
-pub const COMBINE_BYTES_MAX: usize = 13 << 18;
+pub(crate) const COMBINE_BYTES_MAX: usize = 13 << 18;
 
 /// The maximum number of rows with a *reserved ballot*, which acceptors promised during this node's previous write so that its next
 /// write can skip the prepare phase. The most recently written rows keep their reservations. A write to any other row takes one more
 /// round trip.
-pub const KEPT_ROWS_MAX: usize = 16_384;
+pub(crate) const KEPT_ROWS_MAX: usize = 16_384;
 
 /// The lifetime of a reserved ballot, in milliseconds. A reserved ballot (see `KEPT_ROWS_MAX`) is rejected if another node has written the
 /// row since. That becomes more likely over time, and a rejected ballot costs more than a prepare phase.
-pub const KEPT_FOR_MS: u64 = 60_000;
+pub(crate) const KEPT_FOR_MS: u64 = 60_000;
 
 /// Longest pause between two attempts of a strong operation, milliseconds.
-pub const BACKOFF_MS_MAX: u64 = 2000;
+pub(crate) const BACKOFF_MS_MAX: u64 = 2000;
 
 /// The round-trip time that is assumed for a peer until it has been measured, in milliseconds.
-pub const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
+pub(crate) const ROUND_TRIP_UNKNOWN_MS: u64 = 200;
 
 /// The time after which an acceptor recovers an accepted value that is not known to be chosen, in milliseconds.
 pub const RECOVERY_AFTER_MS: u64 = 2000;
@@ -598,35 +594,35 @@ pub const REGIONS_MAX: usize = 16;
 
 /// The interval at which a node checks the seals of its region, in milliseconds. It is a fraction of `REPLICA_GONE_MS` and
 /// `SEAL_ATTEMPT_MS`.
-pub const SEAL_LOOK_MS: u64 = 100;
+pub(crate) const SEAL_LOOK_MS: u64 = 100;
 
 /// How long the link to a replica in the same region must be down before the replica is presumed dead, in milliseconds.
 /// It is longer than a reconnect takes.
 pub const REPLICA_GONE_MS: u64 = 500;
 
 /// How long a replica in the same region must be silent before it is presumed dead, in milliseconds: two heartbeats.
-pub const REPLICA_SILENT_MS: u64 = 2 * HEARTBEAT_IDLE_MS;
+pub(crate) const REPLICA_SILENT_MS: u64 = 2 * HEARTBEAT_IDLE_MS;
 
 /// A node that heard from a writer within this many milliseconds (one heartbeat) does not let other nodes seal the writer's logs.
-pub const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
+pub(crate) const REPLICA_HEARD_MS: u64 = HEARTBEAT_IDLE_MS;
 
 /// The replicas of a region take turns to propose a seal or roster, so that usually only one of them proposes. Each replica waits this
 /// much longer than the preceding replica, in milliseconds.
-pub const SEAL_TURN_MS: u64 = 200;
+pub(crate) const SEAL_TURN_MS: u64 = 200;
 
 /// The time after which an undecided seal is proposed again, in milliseconds. Entries that arrived in the meantime are
 /// kept.
-pub const SEAL_ATTEMPT_MS: u64 = 500;
+pub(crate) const SEAL_ATTEMPT_MS: u64 = 500;
 
 /// The maximum number of shards in one attempt to seal a writer's logs. The attempt's messages list all of them.
-pub const SEAL_SHARDS_MAX: usize = 2048;
+pub(crate) const SEAL_SHARDS_MAX: usize = 2048;
 
 /// The approximate maximum size of the conflict log, including metadata, in bytes.
-pub const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const CONFLICT_LOG_BYTES_MAX: u64 = 64 << 20;
 
 /// How long the conflict log keeps a value, in milliseconds. The time is one week, so that operators do not have to check the log on
 /// weekends.
-pub const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+pub(crate) const CONFLICT_LOG_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The maximum number of conflicts that one step drops when the conflict log exceeds its size or age limit.
 pub const CONFLICT_LOG_DROPPED_AT_ONCE: usize = 64;
@@ -646,21 +642,21 @@ pub const SKETCH_KEPT_SYMBOLS: u32 = 1024;
 pub const SKETCH_MESSAGE_SYMBOLS_MAX: u32 = 1 << 15;
 
 /// The maximum number of rows that one step reads for a comparison with a peer. The step takes about a millisecond.
-pub const REPAIR_STEP_ROWS: usize = 256;
+pub(crate) const REPAIR_STEP_ROWS: usize = 256;
 
 /// The maximum number of shards that one repair step visits. The row limit alone is not enough, because many shards are empty.
-pub const REPAIR_STEP_SHARDS: usize = 16;
+pub(crate) const REPAIR_STEP_SHARDS: usize = 16;
 
 /// The size in bytes at which a repair step reads no further rows.
-pub const REPAIR_STEP_BYTES: usize = 64 << 10;
+pub(crate) const REPAIR_STEP_BYTES: usize = 64 << 10;
 
 /// The longest pause between two repair steps, in milliseconds. It allows 2,560 rows a second. A node with more data uses a shorter
 /// pause.
-pub const REPAIR_STEP_MS: u64 = 100;
+pub(crate) const REPAIR_STEP_MS: u64 = 100;
 
 /// The shortest pause between two repair steps, in milliseconds. It also applies while an operator waits for the outcome. Repair then
 /// takes a tenth of the driver's time.
-pub const REPAIR_STEP_URGENT_MS: u64 = 10;
+pub(crate) const REPAIR_STEP_URGENT_MS: u64 = 10;
 
 /// The pause between startup or the end of a full comparison and the next full comparison, in milliseconds.
 pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
@@ -668,17 +664,17 @@ pub const REPAIR_PAUSE_MS: u64 = 3_600_000;
 /// Repair compares adjacent shards together as long as their logs total at most this many entries. Combining shards saves traffic, because
 /// each comparison costs a few hundred bytes even if nothing differs. The limit exists because a larger comparison takes longer, so more
 /// rows change while it runs.
-pub const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
+pub(crate) const REPAIR_ENTRIES_TOGETHER: u64 = 1 << 14;
 
 /// For each peer, repair records the keys of at most this many differing rows.
 pub const REPAIR_ROWS_NAMED: usize = 20;
 
 /// The maximum number of comparisons that a replica leads at once.
-pub const REPAIRS_AT_ONCE: usize = 4;
+pub(crate) const REPAIRS_AT_ONCE: usize = 4;
 
 /// The maximum number of comparisons that a replica serves for other replicas at once. Each keeps 260 kB of symbols in
 /// memory.
-pub const REPAIRS_ANSWERED_MAX: usize = 16;
+pub(crate) const REPAIRS_ANSWERED_MAX: usize = 16;
 
 /// Shards are not compared while one replica is more than this many entries ahead of the other. Replication will
 /// deliver those entries, and each of their rows would appear as a difference.
@@ -686,14 +682,14 @@ pub const REPAIR_LAG_MAX: u64 = 1000;
 
 /// The pause before a comparison is retried, in milliseconds, for example because the peer has just connected or is
 /// catching up.
-pub const REPAIR_AGAIN_MS: u64 = 1000;
+pub(crate) const REPAIR_AGAIN_MS: u64 = 1000;
 
 /// How many times a comparison is retried before it is postponed to the next pass.
-pub const REPAIR_TRIES_MAX: u8 = 10;
+pub(crate) const REPAIR_TRIES_MAX: u8 = 10;
 
 /// How long a comparison waits for a response before it is abandoned, in milliseconds. The peer must read its rows first, so the wait
 /// is extended by four times the duration of the local read.
-pub const REPAIR_SILENT_MS: u64 = 10_000;
+pub(crate) const REPAIR_SILENT_MS: u64 = 10_000;
 
 /// The number of symbols in the first response to a comparison. They can find about ten differing rows, and cost little
 /// if no row differs.
@@ -705,13 +701,13 @@ pub const REPAIR_SYMBOLS_MAX: u32 = 1 << 13;
 
 /// The maximum number of damaged rows that are queued to be fetched from a peer. Further rows are queued when they are
 /// read again.
-pub const DAMAGED_ROWS_MAX: usize = 4096;
+pub(crate) const DAMAGED_ROWS_MAX: usize = 4096;
 
 /// The number of damaged rows that are requested at once.
-pub const DAMAGED_ROWS_ASKED: usize = 64;
+pub(crate) const DAMAGED_ROWS_ASKED: usize = 64;
 
 /// The interval between requests for damaged rows, in milliseconds.
-pub const DAMAGED_ROWS_MS: u64 = 1000;
+pub(crate) const DAMAGED_ROWS_MS: u64 = 1000;
 
 /// The maximum number of symbols in one sketch, which can find about 190,000 differing items. Decoding them takes at
 /// most 40 MB, even if they are damaged. With more differences, it is cheaper to send whole shards.

@@ -49,7 +49,7 @@ impl Voters {
     }
 
     /// Combines two sets of voters. A joint quorum overlaps every quorum of either set.
-    pub fn joint(old: &Voters, new: &Voters) -> Voters {
+    pub(crate) fn joint(old: &Voters, new: &Voters) -> Voters {
         let mut regions = BTreeMap::clone(&old.regions);
         for (region, nodes) in new.regions() {
             let all = regions.entry(*region).or_default();
@@ -64,7 +64,7 @@ impl Voters {
     }
 
     /// Whether these are the joint voters of two sets.
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         self.joint.is_some()
     }
 
@@ -174,7 +174,7 @@ impl Committers {
     }
 
     /// Whether there are two sets.
-    pub fn is_joint(&self) -> bool {
+    pub(crate) fn is_joint(&self) -> bool {
         self.0.len() > 1
     }
 

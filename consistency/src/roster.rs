@@ -29,14 +29,14 @@ pub use decree::{Decree, Tail};
 
 /// The minimum number of replicas for which a region keeps a roster from the start. A single replica has a roster only
 /// after it has lost data.
-pub const REPLICAS_MIN: usize = 2;
+pub(crate) const REPLICAS_MIN: usize = 2;
 
 /// A roster's version number. The version that allowed a node to write is the *term* of the logs that the node writes from then on.
 pub type Version = u64;
 
 impl ReplicaSet {
     /// Whether a roster belongs to this replica set.
-    pub fn keeps(&self, roster: &Roster) -> bool {
+    pub(crate) fn keeps(&self, roster: &Roster) -> bool {
         self.generation == 0 && roster.members.keys().eq(&self.nodes)
     }
 }
@@ -92,12 +92,12 @@ impl Roster {
     }
 
     /// Whether the replicas decided this roster. This is false only for the initial roster.
-    pub fn is_decided(&self) -> bool {
+    pub(crate) fn is_decided(&self) -> bool {
         self.version > 0
     }
 
     /// Whether this is the final roster. All logs of its set have ended, and later logs use seals.
-    pub fn is_last(&self) -> bool {
+    pub(crate) fn is_last(&self) -> bool {
         self.members.values().all(|it| *it == Member::Closed)
     }
 
@@ -165,7 +165,7 @@ impl Roster {
     /// The next roster after a region's only replica has lost data and votes again. Its earlier logs end at `ends`, and its writes within
     /// the time range `gap` may be lost.
     #[must_use]
-    pub fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
+    pub(crate) fn after_loss(&self, node: NodeId, ends: Ends, gap: Option<Gap>) -> Roster {
         let mut next = self.opening(node, ends);
         if let Some(gap) = gap {
             gap.add_to(&mut next.gaps);
@@ -185,7 +185,7 @@ impl Roster {
     }
 
     /// The ends of one shard's ended logs.
-    pub fn ends_of(&self, shard: ShardId) -> impl Iterator<Item = (Origin, Seq)> + '_ {
+    pub(crate) fn ends_of(&self, shard: ShardId) -> impl Iterator<Item = (Origin, Seq)> + '_ {
         let first = Origin {
             node: NodeId(0),
             incarnation: 0,
@@ -196,7 +196,7 @@ impl Roster {
     }
 
     /// The ends that this roster adds to those of an earlier one.
-    pub fn new_ends<'a>(
+    pub(crate) fn new_ends<'a>(
         &'a self,
         before: &'a Roster,
     ) -> impl Iterator<Item = (&'a (ShardId, Origin), &'a Seq)> {
@@ -322,7 +322,7 @@ impl Acceptor {
     }
 
     /// The version of the roster that was accepted and is not known to be chosen.
-    pub fn unresolved(&self) -> Option<Version> {
+    pub(crate) fn unresolved(&self) -> Option<Version> {
         self.accepted.as_ref().map(|(_, roster)| roster.version)
     }
 
@@ -333,7 +333,7 @@ impl Acceptor {
     }
 
     /// Whether a replica is fenced for a term, regardless of the roster.
-    pub fn refuses(&self, node: NodeId, term: Version) -> bool {
+    pub(crate) fn refuses(&self, node: NodeId, term: Version) -> bool {
         self.fences.get(&node).is_some_and(|fence| *fence >= term)
     }
 

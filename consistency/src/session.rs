@@ -191,7 +191,7 @@ impl Context {
     }
 
     /// The weak mark, or zero.
-    pub fn weak_until(&self) -> Hlc {
+    pub(crate) fn weak_until(&self) -> Hlc {
         self.weak
     }
 

@@ -197,7 +197,7 @@ impl State {
     }
 
     /// The type of the keyspace such a state belongs to.
-    pub fn value_type(&self) -> ValueType {
+    pub(crate) fn value_type(&self) -> ValueType {
         match self {
             State::Register(_) => ValueType::Register,
             State::Counter(_) => ValueType::Counter,
@@ -498,7 +498,7 @@ impl Element {
     }
 
     /// Whether every removed add came from a log entry whose dot `known` selects.
-    pub fn removed_are(&self, known: impl Fn(Dot) -> bool) -> bool {
+    pub(crate) fn removed_are(&self, known: impl Fn(Dot) -> bool) -> bool {
         self.removed_strong == 0 && dots(&self.removed).all(known)
     }
 

@@ -112,7 +112,7 @@ impl Moves {
     }
 
     /// Whether the current stage skips a node, because the node is absent or force-removed.
-    pub fn does_without(&self, node: NodeId) -> bool {
+    pub(crate) fn does_without(&self, node: NodeId) -> bool {
         self.absences.absent.contains(&node) || self.gives_up(node)
     }
 }

@@ -255,7 +255,7 @@ impl Moves {
 
     /// Sets the copy rate of the move in progress, if a rate is given.
     #[must_use]
-    pub fn at_rate(mut self, max_rate: Option<NonZeroU64>) -> Moves {
+    pub(crate) fn at_rate(mut self, max_rate: Option<NonZeroU64>) -> Moves {
         if let Some((under_way, max_rate)) = self.under_way.as_mut().zip(max_rate) {
             under_way.max_rate = max_rate;
         }
@@ -264,7 +264,7 @@ impl Moves {
 
     /// The move state for a new `version` that follows when every node has completed the current stage.
     #[must_use]
-    pub fn next_stage(&self, version: u64) -> Moves {
+    pub(crate) fn next_stage(&self, version: u64) -> Moves {
         let next = |it: &Move| {
             let stage = *Stage::ALL.get(it.stage as usize + 1)?;
             Some(Move {
@@ -290,7 +290,7 @@ impl Moves {
     }
 
     /// The generations of a region's replica sets before and after the move in progress.
-    pub fn generations_of(&self, region: RegionId) -> [u64; 2] {
+    pub(crate) fn generations_of(&self, region: RegionId) -> [u64; 2] {
         let old = self.generations.get(&region).copied().unwrap_or(0);
         let sealing = self
             .under_way

@@ -163,7 +163,7 @@ impl Placement {
     }
 
     /// Whether the move changes the shard's replicas or voters.
-    pub fn has_other_replicas(&self) -> bool {
+    pub(crate) fn has_other_replicas(&self) -> bool {
         self.old != self.new
     }
 
@@ -226,7 +226,7 @@ impl Placement {
     }
 
     /// Whether a node must copy the Paxos votes (promises and accepted values) of the other replicas in this stage.
-    pub fn takes_votes(&self, node: NodeId) -> bool {
+    pub(crate) fn takes_votes(&self, node: NodeId) -> bool {
         self.voters().is_joint() && self.new.voting.contains(node)
     }
 
@@ -243,7 +243,7 @@ impl Placement {
     }
 
     /// The replica sets in a node's region, or `None` if the node does not hold the shard.
-    pub fn sets_near(&self, node: NodeId) -> Option<&RegionSets> {
+    pub(crate) fn sets_near(&self, node: NodeId) -> Option<&RegionSets> {
         let has = |sets: &&RegionSets| sets.iter().any(|it| it.has(node));
         self.regions.iter().find(has)
     }

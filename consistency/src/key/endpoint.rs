@@ -19,7 +19,7 @@ impl Row {
     }
 
     /// Whether this is an endpoint row.
-    pub fn is_of_endpoint(&self) -> bool {
+    pub(crate) fn is_of_endpoint(&self) -> bool {
         self.0
             .get(HEAD..)
             .is_some_and(|it| it.starts_with(KEY_PREFIX))

@@ -389,7 +389,7 @@ impl Message {
 
     /// Whether the message depends on which replicas hold a shard and vote on it, and therefore becomes invalid when rebalancing changes
     /// those roles.
-    pub fn is_bound_to_roles(&self) -> bool {
+    pub(crate) fn is_bound_to_roles(&self) -> bool {
         matches!(
             self,
             Message::Prepare { .. }

@@ -77,7 +77,7 @@ impl Tail {
     }
 
     /// Extends each log to its end in `other`, if that end is higher.
-    pub fn lengthen(&mut self, other: &Tail) {
+    pub(crate) fn lengthen(&mut self, other: &Tail) {
         self.term = self.term.max(other.term);
         for (origin, end) in &other.ends {
             match self.ends.iter_mut().find(|it| it.0 == *origin) {

@@ -61,7 +61,7 @@ impl TransactionNumber {
     }
 
     /// The transaction that made the write with this stamp.
-    pub fn of_stamp(stamp: &Stamp) -> Option<TransactionNumber> {
+    pub(crate) fn of_stamp(stamp: &Stamp) -> Option<TransactionNumber> {
         match stamp.tag {
             Tag::Strong(ballot, TRANSACTION_INDEX) => Some(TransactionNumber(ballot.n)),
             _ => None,

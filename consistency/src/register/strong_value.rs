@@ -132,7 +132,7 @@ impl Place {
 impl StrongValue {
     /// Starts the row's first value above the shard's watermark. The row may have existed before and been garbage-collected, and the
     /// watermark is all that remains of its earlier values.
-    pub fn begin_above(&mut self, watermark: &Watermark) {
+    pub(crate) fn begin_above(&mut self, watermark: &Watermark) {
         self.strong_version = self.strong_version.max(watermark.strong_version);
         self.dedup_watermark = self.dedup_watermark.max(watermark.issued);
     }
@@ -232,7 +232,7 @@ impl StrongValue {
     }
 
     /// Whether the value has expired by this time.
-    pub fn ends_by(&self, moment: Hlc) -> bool {
+    pub(crate) fn ends_by(&self, moment: Hlc) -> bool {
         let state = self.state.as_ref();
         state.is_some_and(|state| state.is_expired(moment))
     }

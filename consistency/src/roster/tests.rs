@@ -31,7 +31,7 @@ fn ends(incarnation: u32, seq: Seq) -> Ends {
 }
 
 #[test]
-fn roster_with_the_maximum_number_of_ended_logs_fits_in_a_message() {
+fn roster_with_200_000_ended_logs_fits_in_a_message() {
     let shard = ShardId {
         keyspace: KeyspaceId(255),
         index: 4095,
@@ -42,7 +42,7 @@ fn roster_with_the_maximum_number_of_ended_logs_fits_in_a_message() {
             1 << 27,
         )
     };
-    let ends = (0..crate::limits::ENDED_LOGS_MAX).map(end).collect();
+    let ends = (0..200_000).map(end).collect();
     let bytes = Roster::first(nodes(3)).closing(X, ends).to_record().len();
     assert!(bytes < 7 << 19, "{bytes}");
 }

@@ -68,7 +68,7 @@ impl NodeTimes {
 
 impl Context {
     /// Whether some nodes have a time that differs from their region's value.
-    pub fn lists_nodes(&self) -> bool {
+    pub(crate) fn lists_nodes(&self) -> bool {
         self.nodes.0.is_some()
     }
 

@@ -67,7 +67,7 @@ impl State {
     }
 
     /// Whether this eventual write follows `earlier` through an unbroken sequence of writes by the same node.
-    pub fn continues(&self, earlier: &State) -> bool {
+    pub(crate) fn continues(&self, earlier: &State) -> bool {
         let (State::Register(write), State::Register(before)) = (self, earlier) else {
             return false;
         };

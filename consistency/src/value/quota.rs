@@ -69,7 +69,7 @@ impl Quota {
     ///
     /// # Errors
     /// [`Overflow`] if the total of these transfers would overflow.
-    pub fn inherited(
+    pub(crate) fn inherited(
         &self,
         heir: Origin,
         stands_in: impl Fn(NodeId) -> bool,
@@ -111,7 +111,7 @@ impl Quota {
 
     /// The amount that `origin` has added, minus the amounts that it has spent or transferred. A node can safely spend this share even if
     /// it lacks log entries from other origins.
-    pub fn share_of(&self, origin: Origin) -> u64 {
+    pub(crate) fn share_of(&self, origin: Origin) -> u64 {
         let own = |other: &Origin| *other == origin;
         let gone = sum(&self.taken, own) + sum(&self.given, |gift| own(&gift.by));
         whole(sum(&self.added, own) - gone)
