@@ -183,7 +183,6 @@ const LONG_TESTS: [&[&str]; 3] = [
         "sled_on_disk::twenty_power_cuts_lose_and_tear_nothing",
         "reference_runs_are_clean_and_compare_every_type_and_listing",
         "a_new_region_with_three_replicas_receives_the_data_over_the_wan_only_once",
-        "mutants_that_split_an_atomic_write_are_detected",
         "streams::simulation::every_mutant_violates_an_invariant",
     ],
     &[
