@@ -1,7 +1,6 @@
 use std::time::{Duration, SystemTime};
 
-use super::{builder, three};
-use crate::fake::Cluster;
+use super::three;
 use crate::{Applied, Atomic, BatchItem, Client, Error, Expect, Expiry, Item};
 
 const MINUTE: Duration = Duration::from_secs(60);

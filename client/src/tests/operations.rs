@@ -3,8 +3,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use super::{builder, three, until};
-use crate::fake::{Cluster, Fault};
+use super::{three, until};
+use crate::fake::Fault;
 use crate::{Applied, Atomic, Consistency, ErrorKind, Etag, Expect, Value};
 
 #[tokio::test]
