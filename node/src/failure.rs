@@ -25,7 +25,7 @@ use prost::Message as _;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-pub use self::kind::{EDGE_REASONS, FailureKind};
+pub use self::kind::FailureKind;
 use crate::access::Denial;
 use crate::cipher::hex;
 use crate::limits::{
@@ -837,6 +837,7 @@ mod tests {
     use hansa_consistency::key::RegionId;
     use hansa_consistency::session::Context;
 
+    use super::kind::NODE_REASONS;
     use super::*;
 
     #[test]
@@ -942,7 +943,7 @@ mod tests {
     #[test]
     fn reasons_are_unique_and_never_map_to_code_ok() {
         let mut names: Vec<_> = Reason::ALL.iter().map(|reason| reason.name()).collect();
-        names.extend(EDGE_REASONS);
+        names.extend(NODE_REASONS);
         let count = names.len();
         names.sort_unstable();
         names.dedup();
@@ -979,7 +980,7 @@ mod tests {
             let (row, code) = (row(reason.name()), code_name(code_and_delay(reason).0));
             assert!(row.starts_with(&format!("{code} | ")), "{row}");
         }
-        for name in EDGE_REASONS {
+        for name in NODE_REASONS {
             row(name);
         }
     }

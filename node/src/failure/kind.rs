@@ -14,7 +14,8 @@ macro_rules! kinds {
         }
 
         /// The reasons that only a node's request handlers produce. The core's reasons are in [`Reason::ALL`].
-        pub const EDGE_REASONS: [&str; 26] = [$($name,)*];
+        #[cfg(test)]
+        pub(super) const NODE_REASONS: &[&str] = &[$($name,)*];
 
         impl FailureKind {
             /// The stable name that clients see.

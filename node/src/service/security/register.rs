@@ -1,11 +1,9 @@
 //! The *register* of the access rules: one row in [`KeyspaceId::SYSTEM`], written at level strong. Every node polls the register and keeps
 //! the newest version on its disk.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Answer, Command, Found, Level, Reason};

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::operations::caller;
 use super::{Address, LocalNode};
 use crate::failure::Failure;
+use crate::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use crate::wire;
 
 /// The start of the names of the internal rows that belong to a client's write. Only those are merged with the late writes of an evicted
@@ -141,6 +142,7 @@ impl LocalNode {
     ) -> BoxFuture<'_, Result<InternalPage, Failure>> {
         async move {
             self.local_keyspace(&request.keyspace)?;
+            let within_ms = (u64::from(request.wait_ms) + DEADLINE_DEFAULT_MS).min(DEADLINE_MAX_MS);
             let request = v1::ChangesRequest {
                 keyspace: request.keyspace,
                 key_prefix: request.key_prefix,
