@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use hansa_consistency::changes::{Kind, RowChange};
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::shard_of;
+use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Answer, Command, Found, Level, Request};
 use hansa_consistency::transaction::Observed;
@@ -20,7 +21,6 @@ use tokio::time::Instant;
 use super::operations::caller;
 use super::{Address, LocalNode};
 use crate::failure::Failure;
-use crate::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use crate::wire;
 
 /// The start of the names of the internal rows that belong to a client's write. Only those are merged with the late writes of an evicted
