@@ -33,7 +33,7 @@ use crate::limits::{
 };
 
 /// The domain of all reasons, which `google.rpc.ErrorInfo` requires.
-pub const DOMAIN: &str = "hansa";
+pub(crate) const DOMAIN: &str = "hansa";
 
 /// The largest encoded row that a unary call's status carries. A status travels in trailers, which many gRPC clients limit to 8 KiB.
 const CURRENT_IN_STATUS_BYTES_MAX: usize = 2048;
@@ -124,7 +124,7 @@ impl Failure {
     }
 
     /// The topology has no such keyspace.
-    pub fn unknown_keyspace() -> Failure {
+    pub(crate) fn unknown_keyspace() -> Failure {
         Failure::rejected(
             Reason::UnknownKeyspace,
             "no such keyspace; list the keyspaces with `hansa keyspace list` or Admin.Topology",
@@ -138,12 +138,12 @@ impl Failure {
     }
 
     /// The call is not supported at this level.
-    pub fn level_not_supported(message: impl Into<String>) -> Failure {
+    pub(crate) fn level_not_supported(message: impl Into<String>) -> Failure {
         Failure::rejected(Reason::LevelNotSupported, message).at("options.level")
     }
 
     /// A majority of regions cannot be reached within the time limit that a read set for one of its ranked consistency levels (`wishes`).
-    pub fn too_far(within: Duration, quorum: Duration) -> Failure {
+    pub(crate) fn too_far(within: Duration, quorum: Duration) -> Failure {
         let message = format!(
             "reaching a majority of regions takes {} ms, but the request allows only {} ms; \
              allow more time, or add a fallback level to `wishes`",
@@ -154,7 +154,7 @@ impl Failure {
     }
 
     /// The request names a topology epoch (the version number of the topology) that differs from this node's epoch.
-    pub fn epoch_differs(theirs: u64, ours: u64) -> Failure {
+    pub(crate) fn epoch_differs(theirs: u64, ours: u64) -> Failure {
         let message = format!(
             "the request expects topology epoch {theirs}, but this node is at epoch {ours}; \
              fetch the topology again with Admin.Topology"
@@ -168,7 +168,7 @@ impl Failure {
     }
 
     /// The cluster rejects this topology change.
-    pub fn change_refused(message: impl Into<String>) -> Failure {
+    pub(crate) fn change_refused(message: impl Into<String>) -> Failure {
         Failure::new(
             Code::FailedPrecondition,
             FailureKind::ChangeRefused,
@@ -177,7 +177,7 @@ impl Failure {
     }
 
     /// The rebalancing for another topology change is in progress.
-    pub fn change_under_way(message: impl Into<String>) -> Failure {
+    pub(crate) fn change_under_way(message: impl Into<String>) -> Failure {
         Failure::new(
             Code::FailedPrecondition,
             FailureKind::ChangeUnderWay,
@@ -239,7 +239,7 @@ impl Failure {
     }
 
     /// The cursor is older than the change history, which starts at the Unix time `oldest_ms`. `ago` is how long ago that was.
-    pub fn cursor_too_old(oldest_ms: u64, ago: Duration) -> Failure {
+    pub(crate) fn cursor_too_old(oldest_ms: u64, ago: Duration) -> Failure {
         let message = format!(
             "the start position is older than this node's change history, which begins {} s ago \
              (Unix time {oldest_ms} ms); start from that time or start again from the existing \
@@ -338,14 +338,14 @@ impl Failure {
     }
 
     /// No *consumer* (a named reader of a change stream) has this name, or the consumer follows another keyspace.
-    pub fn unknown_consumer() -> Failure {
+    pub(crate) fn unknown_consumer() -> Failure {
         let message = "no such consumer, or the consumer follows a different keyspace; run \
                        `hansa consumer list` to see all consumers";
         Failure::new(Code::NotFound, FailureKind::UnknownConsumer, message)
     }
 
     /// A consumer with this name exists with different settings.
-    pub fn consumer_exists() -> Failure {
+    pub(crate) fn consumer_exists() -> Failure {
         let message = "a consumer with this name already exists with different settings, and \
                        its settings cannot be changed; choose another name, or delete the \
                        existing consumer";
@@ -373,7 +373,7 @@ impl Failure {
     }
 
     /// The intersection of two sets has fewer than `least` elements, the smallest size that may be revealed to the caller.
-    pub fn too_few(least: u32) -> Failure {
+    pub(crate) fn too_few(least: u32) -> Failure {
         let message = format!(
             "the overlap is too small to report: rounded down to a multiple of ten, the sets \
              share fewer than {least} elements; compare larger sets"
@@ -394,14 +394,14 @@ impl Failure {
     }
 
     /// The rows that one atomic write changed do not fit into one reply.
-    pub fn changes_too_large() -> Failure {
+    pub(crate) fn changes_too_large() -> Failure {
         let message = "the rows changed by one write do not fit into one reply; set `keys_only` \
                        and read the rows individually";
         Failure::new(Code::OutOfRange, FailureKind::ReplyTooLarge, message).at("keys_only")
     }
 
     /// The reply would not fit into one message.
-    pub fn reply_too_large() -> Failure {
+    pub(crate) fn reply_too_large() -> Failure {
         let message = format!(
             "the values exceed the reply limit of {BATCH_REPLY_BYTES_MAX} bytes; request fewer \
              keys"
@@ -411,7 +411,7 @@ impl Failure {
 
     /// A single *bundle* (the registers of one partition key, stored as one object) does not fit into a reply, because the reply repeats
     /// the partition key for each register.
-    pub fn bundle_too_large() -> Failure {
+    pub(crate) fn bundle_too_large() -> Failure {
         let message = "the registers of this bundle do not fit into one reply, because each \
                        register repeats the bundle's key; set `sort_prefix`, or read the \
                        registers individually";
@@ -419,7 +419,7 @@ impl Failure {
     }
 
     /// The request exceeds the size limit and was not read.
-    pub fn request_too_large(most: usize) -> Failure {
+    pub(crate) fn request_too_large(most: usize) -> Failure {
         let message = format!(
             "the request is larger than {most} bytes and was not processed; split it into \
              smaller requests (a value can have at most {VALUE_BYTES_MAX} bytes)"
@@ -443,7 +443,7 @@ impl Failure {
     }
 
     /// This server does not support the call.
-    pub fn not_served(message: impl Into<String>) -> Failure {
+    pub(crate) fn not_served(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unimplemented, FailureKind::NotServed, message)
     }
 
@@ -478,7 +478,7 @@ impl Failure {
     }
 
     /// An encryption key cannot be created or read now.
-    pub fn key_unreachable(message: impl Into<String>) -> Failure {
+    pub(crate) fn key_unreachable(message: impl Into<String>) -> Failure {
         Failure::new(Code::Unavailable, FailureKind::KeyUnreachable, message)
     }
 
@@ -603,7 +603,7 @@ impl Failure {
     }
 
     /// Converts the failure to the status of a unary call. `server` is the node's hybrid clock, or zero if there is none.
-    pub fn into_status(self, server: Hlc) -> Status {
+    pub(crate) fn into_status(self, server: Hlc) -> Status {
         let mut metadata = HashMap::new();
         metadata.insert("applied".to_owned(), applied_name(self.applied).to_owned());
         let mut put = |name: &str, value: String| {
@@ -663,7 +663,7 @@ impl Failure {
     }
 
     /// The corresponding HTTP status.
-    pub fn http_status(&self) -> u16 {
+    pub(crate) fn http_status(&self) -> u16 {
         http_status_of(self.code)
     }
 
@@ -775,7 +775,7 @@ fn code_and_delay(reason: Reason) -> (Code, Option<Duration>) {
 }
 
 /// The error that ends a Pipe whose client does not follow the protocol.
-pub fn broken_stream(message: impl Into<String>) -> Failure {
+pub(crate) fn broken_stream(message: impl Into<String>) -> Failure {
     Failure::invalid("id", message)
 }
 
@@ -797,12 +797,12 @@ pub fn unreadable(status: &Status) -> Option<Failure> {
 }
 
 /// Rejects a peer's stream.
-pub fn refused_peer(message: impl Into<String>) -> Status {
+pub(crate) fn refused_peer(message: impl Into<String>) -> Status {
     Status::new(Code::FailedPrecondition, message)
 }
 
 /// Ends a peer's stream that contains an invalid message.
-pub fn garbled_peer(message: impl Into<String>) -> Status {
+pub(crate) fn garbled_peer(message: impl Into<String>) -> Status {
     Status::new(Code::InvalidArgument, message)
 }
 

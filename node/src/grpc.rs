@@ -1,6 +1,6 @@
 //! The gRPC transport: tonic services that pass each call to the node's `Service`.
 //!
-//! A node serves gRPC on two ports. [`client_routes`] builds the services for clients and operators, and
+//! A node serves gRPC on two ports. `client_routes` builds the services for clients and operators, and
 //! [`peer_routes`] builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
 //! same over HTTP belongs in `service/`, not here.
 //!
@@ -75,7 +75,7 @@ impl Service {
 ///
 /// # Errors
 /// If the descriptors for server reflection are corrupted, which cannot happen in a build of this crate.
-pub fn client_routes<H: Health>(
+pub(crate) fn client_routes<H: Health>(
     service: &Arc<Service>,
     health: HealthServer<H>,
     reflection: bool,

@@ -43,7 +43,6 @@ const STARTUP_MS: u64 = 10_000;
 
 /// The severity of a problem. The numbers are the exit codes of monitoring plugins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Severity {
     /// Nothing is wrong.
     Ok = 0,
@@ -66,7 +65,6 @@ impl Severity {
 
 /// A cluster's health, as far as the queried nodes know.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Health {
     /// The problems, the most severe first.
     pub findings: Vec<(Severity, String)>,

@@ -49,7 +49,6 @@ use self::body::Purpose;
 use self::gateway::Gateway;
 pub(crate) use self::gateway::metrics_gate;
 use self::guard::Guard;
-pub use crate::json;
 use crate::json::DescriptorError;
 use crate::limits::HTTP_BODY_BYTES_MAX;
 use crate::service::Service;

@@ -20,23 +20,23 @@ pub use hansa_consistency::limits::{
 /// The largest encoded client request, in bytes. No valid request exceeds about 5 MiB. The headroom lets the node reject an oversized
 /// request with an error that names the field, without affecting other requests on its `Pipe`. A request above this limit is rejected
 /// unread, and ends its `Pipe`.
-pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+pub(crate) const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// The largest encoded client reply or peer message, in bytes. It fits a value and its key, with headroom.
 pub const MESSAGE_BYTES_MAX: usize = hansa_proto::MESSAGE_BYTES_MAX;
 
 /// The longest etag that is accepted, in bytes. This version produces shorter etags. The etag of a row with concurrent values (siblings)
 /// lists every writer of the row, with about 10 bytes for each.
-pub const ETAG_BYTES_MAX: usize = 4096;
+pub(crate) const ETAG_BYTES_MAX: usize = 4096;
 
 /// The longest page token, in bytes. It fits a storage key in which every byte is escaped, with headroom.
-pub const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
+pub(crate) const PAGE_TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The longest page token of an index query, in bytes. It also contains the `order` fields of a row.
 pub(crate) const INDEX_TOKEN_BYTES_MAX: usize = 32 << 10;
 
 /// Concurrent requests on one `Pipe`. Further requests stay unread, so that flow control slows the client down.
-pub const PIPE_IN_FLIGHT_MAX: usize = 1024;
+pub(crate) const PIPE_IN_FLIGHT_MAX: usize = 1024;
 
 /// The running requests of one `Pipe` that may wait for other nodes. The other requests finish quickly, so a few places are enough for them.
 pub(crate) const PIPE_REMOTE_MAX: usize = PIPE_IN_FLIGHT_MAX - 32;
@@ -50,15 +50,15 @@ pub(crate) const PIPE_WAITING_MAX: usize = 4096;
 pub(crate) const PIPE_TURN_MAX: usize = 64;
 
 /// Keys in one `BatchGet`. Inside the node, each key is a separate request.
-pub const BATCH_KEYS_MAX: usize = 100;
+pub(crate) const BATCH_KEYS_MAX: usize = 100;
 
 /// The total size of the values in one `BatchGet` reply, in bytes. With keys and header, the reply stays below [`MESSAGE_BYTES_MAX`].
-pub const BATCH_REPLY_BYTES_MAX: usize = 3 << 20;
+pub(crate) const BATCH_REPLY_BYTES_MAX: usize = 3 << 20;
 
 /// The most keys that the `BatchGet` requests of one `Pipe` read concurrently. All unary `BatchGet` calls of a node share
 /// another limit of this size. A batch waits, up to its deadline, until all its keys fit. The limit keeps the keys of many
 /// batches from overflowing the driver's queues.
-pub const BATCH_READS_MAX: usize = 512;
+pub(crate) const BATCH_READS_MAX: usize = 512;
 
 /// The total size of the keys, values and conditions in one `BatchWrite`, in bytes. It is about one group commit.
 pub(crate) const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
@@ -80,19 +80,19 @@ pub(crate) const BATCH_WRITE_UNITS_OTHERS_MAX: usize =
     BATCH_WRITE_BYTES_MAX / BATCH_WRITE_UNIT_BYTES;
 
 /// Ranked consistency preferences in one read.
-pub const WISHES_MAX: usize = 8;
+pub(crate) const WISHES_MAX: usize = 8;
 
 /// The largest staleness bound that a read may specify, in milliseconds: one day.
-pub const STALENESS_MAX_MS: u32 = 86_400_000;
+pub(crate) const STALENESS_MAX_MS: u32 = 86_400_000;
 
 /// Rows in a scan's page if the request specifies no limit.
-pub const PAGE_ROWS_DEFAULT: usize = 100;
+pub(crate) const PAGE_ROWS_DEFAULT: usize = 100;
 
 /// The approximate size limit of a scan's page, in bytes. The row that crosses the limit is still included.
 pub const PAGE_BYTES_MAX: usize = hansa_consistency::limits::SCAN_BYTES_MAX;
 
 /// The most shards that one page of a keyspace scan reads. The page then ends, even if it is not full.
-pub const PAGE_SHARDS_MAX: usize = 256;
+pub(crate) const PAGE_SHARDS_MAX: usize = 256;
 
 /// The rows after which a strong page plans or keeps no further read, even if it only counts or omits them. The limit is needed because
 /// each row may need its own strong read before the deadline.
@@ -106,26 +106,26 @@ pub const NAME_BYTES_MAX: usize = hansa_backup::selection::NAME_BYTES_MAX;
 
 /// How long after its deadline a request may wait for the core before the node returns `DEADLINE_EXCEEDED` itself. This matters only if
 /// the driver is stuck.
-pub const DEADLINE_GRACE: Duration = Duration::from_millis(250);
+pub(crate) const DEADLINE_GRACE: Duration = Duration::from_millis(250);
 
 /// The longest time for a request for digests (hashes of the rows of each shard), including its wait in the queue. Such a request reads
 /// all rows, and only one runs at a time. A caller may set a shorter deadline.
-pub const DIGEST_WITHIN: Duration = Duration::from_secs(300);
+pub(crate) const DIGEST_WITHIN: Duration = Duration::from_secs(300);
 
 /// Concurrent backup and restore calls, each of which reads a shard or merges a page of rows into the cluster. Further calls wait. A read
 /// occupies a thread, and a merge has up to a thousand requests open. Each call also holds a few pages of up to about 2 MiB.
-pub const BACKUP_CALLS_MAX: usize = 4;
+pub(crate) const BACKUP_CALLS_MAX: usize = 4;
 
 /// How long a backup's read of a shard waits for the client to take the next page before it is aborted. The limit is needed because,
 /// until the last page is sent, the store must keep the files that held the shard when the read began.
-pub const BACKUP_PAGE_WITHIN: Duration = Duration::from_secs(60);
+pub(crate) const BACKUP_PAGE_WITHIN: Duration = Duration::from_secs(60);
 
 /// The bytes of keys and records that a sweep examines in one snapshot, even if it finds nothing. The engine keeps later writes in memory
 /// until the snapshot is closed.
 pub(crate) const SWEEP_BYTES_MAX: usize = 8 << 20;
 
 /// Streams open on one client connection at once, unary calls included.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
+pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 
 // --- the memory budget for requests and replies in flight (`driver/budget.rs`)
 
@@ -237,11 +237,11 @@ pub(crate) const PIPE_CHUNK_BYTES: usize = 16 << 10;
 
 /// Concurrent streams on one peer connection: the long-lived stream of peer messages (the *link*), calls that read changes from this
 /// node's shards, and a call for this node's status report.
-pub const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
+pub(crate) const STREAMS_PER_PEER_MAX: u32 = GATHERED_CALLS_MAX as u32 + 8;
 
 /// Concurrent client connections of one node. Further connections are closed. Clients also get at most half of the process's file
 /// descriptors. A connection costs one descriptor, and up to [`CONNECTION_WINDOW_BYTES`] of unread data.
-pub const CLIENT_CONNECTIONS_MAX: usize = 16_384;
+pub(crate) const CLIENT_CONNECTIONS_MAX: usize = 16_384;
 
 /// The most bytes that one read takes from a connection of the HTTP or DynamoDB listener. hyper doubles a connection's buffer whenever a
 /// read fills it, up to about 400 KiB, and an idle connection keeps that buffer. Reads of this size never fill a buffer of 16 KiB.
@@ -250,17 +250,17 @@ pub(crate) const HTTP_READ_BYTES_MAX: usize = 12 << 10;
 
 /// Concurrent peer connections of one node. Further connections are closed. Each peer needs two, because it may reconnect before its old
 /// connection is closed. Peers also get at most a quarter of the process's file descriptors.
-pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
+pub(crate) const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 
 /// Concurrent connections to metrics, `/healthz`, the console and the HTTP gateway. Further connections are closed. A sixteenth of this
 /// limit is reserved for `/healthz` and `/metrics`.
-pub const METRICS_CONNECTIONS_MAX: usize = 1024;
+pub(crate) const METRICS_CONNECTIONS_MAX: usize = 1024;
 
 /// How long a connection may occupy a slot that is reserved for `/healthz` and `/metrics`. This is Prometheus's default scrape timeout.
 pub(crate) const RESERVED_CONNECTION_LASTS: Duration = Duration::from_secs(10);
 
 /// The largest HTTP request body, in bytes. It fits the largest value with most of its bytes escaped.
-pub const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const HTTP_BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The largest body of a request to the DynamoDB endpoint, as in DynamoDB.
 pub(crate) const ENDPOINT_BODY_BYTES_MAX: usize = 16 << 20;
@@ -278,64 +278,64 @@ pub(crate) const HTTP_DRAIN_BYTES_MAX: usize = 128 << 20;
 pub(crate) const HTTP_DRAIN_WITHIN: Duration = Duration::from_secs(30);
 
 /// How long after startup strong requests may wait for a quorum. After this time, they fail immediately if there is no quorum.
-pub const MEET_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const MEET_WITHIN: Duration = Duration::from_secs(3);
 
 /// The timeout of an incoming TLS handshake.
-pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
 /// How often a node checks whether its certificate files were replaced.
 pub const CERTS_LOOKED_AT: Duration = Duration::from_secs(1);
 
 /// How long before its certificate expires a node starts to warn.
-pub const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const RENEW_BEFORE: Duration = Duration::from_secs(30 * 86_400);
 
 /// The recommended limit on open files, which allows all the connection limits above. Clients get half. The rest is for peers, the
 /// store (about 256) and the node's outgoing links.
-pub const FILES_WANTED: usize = 2 * CLIENT_CONNECTIONS_MAX;
+pub(crate) const FILES_WANTED: usize = 2 * CLIENT_CONNECTIONS_MAX;
 
 /// Hot key detection samples one in this many requests, which makes its cost too small to measure.
-pub const HOT_KEYS_SAMPLE: u64 = 16;
+pub(crate) const HOT_KEYS_SAMPLE: u64 = 16;
 
 /// The time window in which hot keys are counted.
-pub const HOT_KEYS_WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const HOT_KEYS_WINDOW: Duration = Duration::from_secs(10);
 
 /// The number of keys that hot key detection counts at once. With 64 counters, it always finds a key that makes up more than 1/64 of the
 /// samples. Memory holds this many keys of up to 4 KiB, for both the current and the previous window.
-pub const HOT_KEYS_COUNTED: usize = 64;
+pub(crate) const HOT_KEYS_COUNTED: usize = 64;
 
 /// The number of hot keys that are reported.
-pub const HOT_KEYS_SHOWN: usize = 10;
+pub(crate) const HOT_KEYS_SHOWN: usize = 10;
 
 /// The default of the setting `slow_request`. A strong request between continents takes about a fifth of this time.
-pub const SLOW_REQUEST: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_REQUEST: Duration = Duration::from_secs(1);
 
 /// At most one slow request is logged in this interval.
-pub const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for exporting spans to the trace collector, also during shutdown.
-pub const TRACES_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const TRACES_WITHIN: Duration = Duration::from_secs(2);
 
 /// The timeout of the handshake between two nodes.
-pub const HELLO_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 
 /// The minimum interval between log lines about one rejected peer, which reconnects every [`RECONNECT_PAUSE_MAX`].
-pub const REFUSED_PEER_LOG_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const REFUSED_PEER_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The minimum interval between log lines about oversized peer messages of one kind.
-pub const OVERSIZED_MESSAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const OVERSIZED_MESSAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often a node reports to its peers the round-trip times that it has measured to other regions.
-pub const TRIPS_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const TRIPS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The timeout for establishing a connection.
 pub const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
 /// The interval of HTTP/2 keep-alive pings between nodes. Without them, a connection that a network partition has broken stays in use, and its calls
 /// still fail after the partition has healed.
-pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for the answer to a keep-alive ping.
-pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node whose stable time is this old because of unreachable nodes serves `stable` streams through its neighbors. The stable time is
 /// normally up to 2 s old, and continues without a failed replica once its logs are sealed, which takes up to 4 s.
@@ -356,13 +356,13 @@ pub const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// How long empty nodes on a network wait before they form a new cluster. The nodes of a running cluster connect within
 /// [`RECONNECT_PAUSE_MAX`] and a handshake between regions.
-pub const NEW_CLUSTER_AFTER: Duration = Duration::from_secs(4);
+pub(crate) const NEW_CLUSTER_AFTER: Duration = Duration::from_secs(4);
 
 /// Messages waiting for one peer's link; more are dropped and counted, which the core tolerates.
-pub const OUTBOX_MESSAGES_MAX: usize = 4096;
+pub(crate) const OUTBOX_MESSAGES_MAX: usize = 4096;
 
 /// The approximate bytes that may wait for one peer's link. Further messages are dropped and counted.
-pub const OUTBOX_BYTES_MAX: usize = 32 << 20;
+pub(crate) const OUTBOX_BYTES_MAX: usize = 32 << 20;
 
 /// The bytes at the start of a page of rows that show whether compressing the page is worthwhile. They cover several typical rows.
 pub(crate) const PACKED_ROWS_SAMPLE_BYTES: usize = 16 << 10;
@@ -379,30 +379,30 @@ pub(crate) const PACKED_ENTRY_BYTES_MAX: usize = 4 << 10;
 pub(crate) const PACKED_FRAME_BYTES: usize = 16 << 10;
 
 /// The HTTP/2 window of one stream, in bytes. It saturates a WAN link of 250 ms and 100 Mbit/s.
-pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 
 /// The HTTP/2 window of one connection, in bytes.
-pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 // --- the driver
 
 /// The most events that the driver takes from its queue in one iteration of its loop.
-pub const EVENTS_PER_TURN: usize = 256;
+pub(crate) const EVENTS_PER_TURN: usize = 256;
 
 /// Eventual reads that may wait for the replica to be reopened after a disk failure, which takes some milliseconds. Further reads are
 /// rejected.
-pub const READS_DEFERRED_MAX: usize = 1024;
+pub(crate) const READS_DEFERRED_MAX: usize = 1024;
 
 /// The most steps in one group. When the group that is being filled reaches this limit, the driver takes no more events until it can pass
 /// the group to a commit thread.
-pub const GROUP_EVENTS_MAX: usize = 4096;
+pub(crate) const GROUP_EVENTS_MAX: usize = 4096;
 
 /// The approximate size limit of one group's writes, in bytes. The step that crosses the limit is still included.
-pub const GROUP_BYTES_MAX: usize = 4 << 20;
+pub(crate) const GROUP_BYTES_MAX: usize = 4 << 20;
 
 /// The approximate size of the cache of recently read or written rows, in bytes. It holds some tens of thousands of 100-byte rows,
 /// which covers the hot rows of most workloads.
-pub const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
+pub(crate) const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 
 /// The most concurrent prefetch reads, each on its own thread. A prefetch loads the records that an event needs before its step, so that
 /// the driver does not wait for the disk. At 2 ms per read, that allows 32,000 reads a second.
@@ -428,17 +428,17 @@ pub const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
 
 /// The approximate bytes of requests that may wait for the driver. Further requests are rejected as overloaded. The limit is needed
 /// because all requests queue up behind a hanging disk, and a value can have 1 MiB.
-pub const MAILBOX_REQUEST_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MAILBOX_REQUEST_BYTES_MAX: usize = 64 << 20;
 
 /// The approximate bytes of peer messages that may wait for the driver. Above this limit, the node stops reading its links.
-pub const MAILBOX_PEER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MAILBOX_PEER_BYTES_MAX: usize = 64 << 20;
 
 /// The bytes that each waiting request or peer message is charged against the two limits above, in addition to its payload. This limits
 /// each queue to 16,384 items.
-pub const MAILBOX_EVENT_BYTES: usize = 4096;
+pub(crate) const MAILBOX_EVENT_BYTES: usize = 4096;
 
 /// The driver hands over a full group only while fewer than this many groups are not yet synced.
-pub const GROUPS_IN_FLIGHT_MAX: usize = 2;
+pub(crate) const GROUPS_IN_FLIGHT_MAX: usize = 2;
 
 /// The most groups whose syncs overlap. Each needs two threads and two file descriptors.
 pub(crate) const SYNCS_IN_FLIGHT_MAX: usize = 4;
@@ -457,52 +457,52 @@ pub(crate) const OVERLAP_GROUPS_AFTER_VOTE: usize = 8;
 
 /// How often the sequence file is synced if no outgoing vote forces an earlier sync. That file holds a copy of the store's write counter,
 /// which lets startup detect a truncated store.
-pub const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const SEQUENCE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The most bytes that a `Pipe` adds to a reply, for the request's number and the reply's length.
-pub const PIPE_REPLY_BYTES: usize = 32;
+pub(crate) const PIPE_REPLY_BYTES: usize = 32;
 
 /// Concurrent change stream requests. Further requests are rejected.
-pub const CHANGES_CALLS_MAX: usize = 16_384;
+pub(crate) const CHANGES_CALLS_MAX: usize = 16_384;
 
 /// Concurrent change stream requests that gather shards from other nodes, because this node does not store them.
-pub const GATHERED_CALLS_MAX: usize = 1024;
+pub(crate) const GATHERED_CALLS_MAX: usize = 1024;
 
 /// When a page of changes is gathered from several nodes, how long each node may wait to catch up with the others. This allows
 /// for a few heartbeats.
-pub const GATHERED_WITHIN: Duration = Duration::from_millis(500);
+pub(crate) const GATHERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// When a page of changes is gathered from several nodes, the most rounds of reads to make all nodes' changes end at the same
 /// timestamps. One round is usually enough. A full page or a lagging node needs another.
-pub const GATHERED_ROUNDS: usize = 6;
+pub(crate) const GATHERED_ROUNDS: usize = 6;
 
 /// Change stream requests that read the store concurrently. The others read from a feed in memory, or wait.
-pub const CHANGES_READS_MAX: usize = 4;
+pub(crate) const CHANGES_READS_MAX: usize = 4;
 
 /// The longest time that a request may wait for a change, in milliseconds.
-pub const CHANGES_WAIT_MAX_MS: u32 = 30_000;
+pub(crate) const CHANGES_WAIT_MAX_MS: u32 = 30_000;
 
 /// How long a change stream request whose cursor is ahead of this node waits for the node to catch up. After this time, which is two
 /// heartbeat intervals, the cursor is moved back to the node's position.
-pub const CHANGES_COVERED_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const CHANGES_COVERED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A request stops waiting for the stable time this long before its deadline, so that the reason reaches a node that has forwarded it.
 pub(crate) const CHANGES_REPLY_MARGIN: Duration = Duration::from_millis(250);
 
 /// The longest cursor, in bytes. It fits the longest row key in text form.
-pub const CURSOR_BYTES_MAX: usize = 17 * 1024;
+pub(crate) const CURSOR_BYTES_MAX: usize = 17 * 1024;
 
 /// The longest silence on a stream of server-sent events, in milliseconds. Proxies close idle streams.
-pub const EVENTS_WAIT_MS: u32 = 15_000;
+pub(crate) const EVENTS_WAIT_MS: u32 = 15_000;
 
 /// A reader counts as stalled if a request does not advance its cursor and the cursor is older than this.
 pub(crate) const CHANGES_STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// How often a feed's read position (its *tip*) advances in time while no new log entry arrives.
-pub const TIP_IDLE: Duration = Duration::from_millis(100);
+pub(crate) const TIP_IDLE: Duration = Duration::from_millis(100);
 
 /// The bytes of recent changes that a feed keeps in memory.
-pub const FEED_TAIL_BYTES: usize = 4 << 20;
+pub(crate) const FEED_TAIL_BYTES: usize = 4 << 20;
 
 /// The bytes of one index of expiry times. A smaller index needs more scans of the keyspace. A feed that reports expirations has one
 /// index, or up to five while it renews the index and serves lagging readers (`feed/ends.rs`).
@@ -513,43 +513,44 @@ pub(crate) const FEED_ENDS_BYTES: usize = 10 << 20;
 pub(crate) const FEED_LAGGING_LINGER: Duration = Duration::from_secs(60);
 
 /// The most pages that a feed keeps in memory, including empty pages.
-pub const FEED_PAGES_MAX: usize = 4096;
+pub(crate) const FEED_PAGES_MAX: usize = 4096;
 
 /// The pages that a lagging feed reads before it moves to the newest snapshot. The engine keeps later writes in memory until a snapshot is
 /// closed.
 pub(crate) const FEED_SNAPSHOT_PAGES_MAX: usize = 8;
 
 /// A feed ends after this long without a request.
-pub const FEED_LINGER: Duration = Duration::from_secs(10);
+pub(crate) const FEED_LINGER: Duration = Duration::from_secs(10);
 
 /// The most named consumers in a cluster. Every node periodically reads all of them for its metrics.
-pub const CONSUMERS_MAX: usize = 256;
+pub(crate) const CONSUMERS_MAX: usize = 256;
 
 /// For this long after a restore from another cluster, a new consumer is assumed to replace a lost one, because workers restart within
 /// that time. `hansa check` then warns about it for as long again, so that a daily check sees the warning.
 pub(crate) const CONSUMERS_RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How often a node reads all consumers for its metrics.
-pub const CONSUMERS_WATCHED_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const CONSUMERS_WATCHED_EVERY: Duration = Duration::from_secs(5);
 
 /// The longest consumer name, in bytes.
-pub const CONSUMER_NAME_BYTES_MAX: usize = 64;
+pub(crate) const CONSUMER_NAME_BYTES_MAX: usize = 64;
 
 /// The default number of slices of a consumer.
-pub const CONSUMER_SLICES: u32 = 8;
+pub(crate) const CONSUMER_SLICES: u32 = 8;
 
 /// The most slices of a consumer. A consumer stores one cursor per slice in a single value, so this many cursors of the maximum length
 /// must fit into a value.
-pub const CONSUMER_SLICES_MAX: u32 = 32;
+pub(crate) const CONSUMER_SLICES_MAX: u32 = 32;
 
 /// The default number of delivery attempts for a change. Together they take about 20 minutes.
-pub const CONSUMER_TRIES: u32 = 12;
+pub(crate) const CONSUMER_TRIES: u32 = 12;
 
 /// The first and the longest pause before a change is delivered again.
-pub const CONSUMER_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
+pub(crate) const CONSUMER_PAUSES: [Duration; 2] =
+    [Duration::from_secs(1), Duration::from_secs(300)];
 
 /// The minimum, default and maximum time in which a client must acknowledge a change, in milliseconds.
-pub const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
+pub(crate) const CONSUMER_ANSWER_MS: [u32; 3] = [1000, 30_000, 600_000];
 
 /// How long a node without pulls waits for the acknowledgment of a delivery that has timed out. This bounds the time for which it keeps
 /// reading changes for a worker that has crashed.
@@ -560,93 +561,93 @@ pub(crate) const CONSUMER_TRIES_SAVED_MAX: usize = 128;
 
 /// The longest time for which a *member*, a node that delivers some of a consumer's changes, holds its slices after it last saved its
 /// progress. A member whose saves are fast takes a shorter lease.
-pub const CONSUMER_LEASE: Duration = Duration::from_secs(15);
+pub(crate) const CONSUMER_LEASE: Duration = Duration::from_secs(15);
 
 /// How often a member saves its progress while changes are being acknowledged.
-pub const CONSUMER_SAVED_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const CONSUMER_SAVED_EVERY: Duration = Duration::from_secs(1);
 
 /// The longest pause between two saves, each of which renews a member's lease. The member gives up its slices if no worker has pulled
 /// from it for this long.
-pub const CONSUMER_RENEWED_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const CONSUMER_RENEWED_EVERY: Duration = Duration::from_secs(5);
 
 /// A slice reads no further page while it has this many unfinished changes. This also limits the changes in one pull or one ack.
-pub const CONSUMER_OPEN_MAX: usize = 1000;
+pub(crate) const CONSUMER_OPEN_MAX: usize = 1000;
 
 /// A slice reads no further page while its unfinished changes take this many bytes.
-pub const CONSUMER_OPEN_BYTES: usize = 4 << 20;
+pub(crate) const CONSUMER_OPEN_BYTES: usize = 4 << 20;
 
 /// The changes in a pull that specifies no limit.
-pub const PULLED_DEFAULT: u32 = 100;
+pub(crate) const PULLED_DEFAULT: u32 = 100;
 
 /// The reason that a worker gives for failing to process a change is truncated to this many bytes.
-pub const CONSUMER_WHY_BYTES: usize = 1024;
+pub(crate) const CONSUMER_WHY_BYTES: usize = 1024;
 
 /// How long a failing change may keep a slice's position from advancing before it is *parked*: copied into a separate snapshot, so that
 /// the position can move past it. This is below the shortest time for which a node retains changes, which is 5 s.
-pub const PARKED_AFTER: Duration = Duration::from_secs(2);
+pub(crate) const PARKED_AFTER: Duration = Duration::from_secs(2);
 
 /// The size in bytes of the chunks in which a snapshot of parked changes is stored, one chunk per row. Chunks are needed because a
 /// single change can be larger than the largest value.
-pub const PARKED_CHUNK_BYTES: usize = 512 << 10;
+pub(crate) const PARKED_CHUNK_BYTES: usize = 512 << 10;
 
 /// The deadline for writing all rows of one snapshot of parked changes.
-pub const PARKED_WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+pub(crate) const PARKED_WRITTEN_WITHIN: Duration = Duration::from_secs(30);
 
 /// How often a node looks for snapshots of parked changes that no consumer needs any more.
-pub const PARKED_SWEPT_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const PARKED_SWEPT_EVERY: Duration = Duration::from_secs(10);
 
 /// The most dead letters (changes that have used up their delivery attempts) that a slice writes concurrently.
-pub const DEAD_LETTERS_AT_ONCE: usize = 32;
+pub(crate) const DEAD_LETTERS_AT_ONCE: usize = 32;
 
 /// The time to live of dead letters.
-pub const DEAD_LETTERS_LIVE: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const DEAD_LETTERS_LIVE: Duration = Duration::from_secs(30 * 86_400);
 
 /// The size of a set overlap (the intersection of two sets) is rounded down to a multiple of this. A grant can set the smallest
 /// overlap that is reported to its users (`at_least`), and that setting must not be below this value.
-pub const OVERLAP_STEP: u64 = 10;
+pub(crate) const OVERLAP_STEP: u64 = 10;
 
 /// The smallest set overlap that is reported, unless a grant sets another minimum.
-pub const OVERLAP_LEAST: u32 = 50;
+pub(crate) const OVERLAP_LEAST: u32 = 50;
 
 /// How often the driver publishes its status.
-pub const STATUS_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a repair request waits for the status to show that the comparison has started.
-pub const REPAIR_BEGINS_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const REPAIR_BEGINS_WITHIN: Duration = Duration::from_secs(2);
 
 /// A driver that has published no status for this long counts as unresponsive: its thread hangs, or it has no replica. This is far
 /// above [`STATUS_INTERVAL`], so that a long iteration of the driver's loop does not trigger it.
-pub const STATUS_SILENT_MAX: Duration = Duration::from_secs(3);
+pub(crate) const STATUS_SILENT_MAX: Duration = Duration::from_secs(3);
 
 /// A disk that has made nothing durable for this long counts as unresponsive, and the health check reports that the node accepts no
 /// writes. This applies only while the node sends heartbeats, which cause a write every second.
-pub const DISK_SILENT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const DISK_SILENT_MAX: Duration = Duration::from_secs(5);
 
 /// How often the health state is updated from the published status.
-pub const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+pub(crate) const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a node checks for new default levels and access rules. A change applies on all nodes after at most this time plus the
 /// replication delay.
-pub const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const DEFAULT_LEVELS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If this many consecutive reads of the access rules return an older version than the node uses, the node checks whether the
 /// replicas have lost the newer version, and if so writes it back.
-pub const ACCESS_OUTDATED_READS: u32 = 5;
+pub(crate) const ACCESS_OUTDATED_READS: u32 = 5;
 
 /// The most attempts at a change of the access rules that conflicts with concurrent changes.
-pub const ACCESS_CHANGE_ATTEMPTS: usize = 5;
+pub(crate) const ACCESS_CHANGE_ATTEMPTS: usize = 5;
 
 /// How long open requests may continue during shutdown before they are cut off.
-pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 
 /// How often a node checks whether its store needs compaction.
-pub const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The fewest bytes that must be written or freed between two compactions. Until a compaction runs, startup also reads the deleted records.
-pub const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
+pub(crate) const MAINTAIN_FROM_BYTES: u64 = 256 << 10;
 
 /// The store is idle enough for a compaction if fewer than this many bytes were written since the last check.
-pub const QUIET_BYTES: u64 = 16 << 20;
+pub(crate) const QUIET_BYTES: u64 = 16 << 20;
 
 /// The storage engine remembers a range without records, a *gap*, if passing it costs a scan as much as this many deletions.
 pub(crate) const GAP_COST_MIN: usize = 64;
@@ -715,17 +716,17 @@ pub const KEYSPACES_MAX: usize = 256;
 pub(crate) const KEYSPACE_NUMBERS_MAX: usize = 16_384;
 
 /// The largest topology file that can be applied, in bytes, including the values from `--set`.
-pub const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
+pub(crate) const TOPOLOGY_BYTES_MAX: usize = 1 << 20;
 
 /// The size of the earlier topologies with which files are compared. It holds several hundred small changes, and is part of every
 /// handshake.
-pub const TOPOLOGY_HISTORY_BYTES_MAX: usize = 32 << 10;
+pub(crate) const TOPOLOGY_HISTORY_BYTES_MAX: usize = 32 << 10;
 
 /// How much of an applied topology file's name a cluster remembers. Common file systems allow no longer name.
-pub const FILE_NAME_BYTES_MAX: usize = 255;
+pub(crate) const FILE_NAME_BYTES_MAX: usize = 255;
 
 /// How many applied topology files with different epochs a cluster remembers. Every change computes the differences from each of them.
-pub const APPLIED_FILES_KEPT: usize = 16;
+pub(crate) const APPLIED_FILES_KEPT: usize = 16;
 
 /// The most opening brackets, opening braces and dots in a topology file, outside of strings and comments. Each can create a table, which
 /// takes about 1 KiB when parsed. A valid file has fewer than 18,000.
@@ -748,10 +749,10 @@ pub(crate) const FIELD_PATH_BYTES_MAX: usize = 128;
 pub(crate) const CATALOG_BYTES_MAX: usize = 1 << 20;
 
 /// The most shards that one topology change may add. Every node's driver creates them all at once, and handles no other events meanwhile.
-pub const SHARDS_ADDED_MAX: usize = 16_384;
+pub(crate) const SHARDS_ADDED_MAX: usize = 16_384;
 
 /// The most `--set` values in one topology change.
-pub const TOPOLOGY_VALUES_MAX: usize = 4096;
+pub(crate) const TOPOLOGY_VALUES_MAX: usize = 4096;
 
 /// How long the cluster lists a new node as waiting to join, after that node last announced itself.
 pub const JOINING_KEPT_FOR: Duration = Duration::from_secs(10);
@@ -760,84 +761,78 @@ pub const JOINING_KEPT_FOR: Duration = Duration::from_secs(10);
 pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
 
 /// How long the data of a dropped keyspace is kept. This gives operators time to notice an accidental drop.
-pub const DROPPED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const DROPPED_KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How often a node checks for dropped keyspaces that are due to be purged.
-pub const DROPPED_LOOK_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const DROPPED_LOOK_EVERY: Duration = Duration::from_secs(60);
 
 /// The most shards in one keyspace.
-pub const SHARDS_MAX: u16 = 4096;
+pub(crate) const SHARDS_MAX: u16 = 4096;
 
 /// The most *late writes* that are merged back into the cluster concurrently. A late write is an acknowledged write that may exist only
 /// in an outdated store, which a node has replaced (`late.rs`).
-pub const LATE_ROWS_AT_ONCE: usize = 64;
+pub(crate) const LATE_ROWS_AT_ONCE: usize = 64;
 
 /// Rows of an outdated store that are scanned for late writes in one pass. A pass takes well under a second, and shutdown waits for it.
-pub const LATE_ROWS_LOOKED: usize = 20_000;
+pub(crate) const LATE_ROWS_LOOKED: usize = 20_000;
 
 /// The pause before retrying an outdated store that cannot be read.
-pub const LATE_STORE_RETRY: Duration = Duration::from_secs(10);
+pub(crate) const LATE_STORE_RETRY: Duration = Duration::from_secs(10);
 
 /// The pause before retrying a late write that cannot be merged yet.
-pub const LATE_ROWS_RETRY: Duration = Duration::from_secs(1);
+pub(crate) const LATE_ROWS_RETRY: Duration = Duration::from_secs(1);
 
 /// How long an operator's request to evict a region waits for the node's status to show the eviction.
-pub const EVICTED_WITHIN: Duration = Duration::from_secs(2);
-
-/// The timeout of a key provider's command. A cloud key service answers much faster, even with retries.
-pub const PROVIDER_WITHIN: Duration = hansa_backup::provider::PROVIDER_WITHIN;
-
-/// The largest output of a key provider, in bytes. A wrapped key takes a few hundred.
-pub const WRAPPED_BYTES_MAX: u64 = hansa_backup::provider::WRAPPED_BYTES_MAX;
+pub(crate) const EVICTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The most data keys of one node, without the keys of purged keyspaces. Each rotation adds one per keyspace, and unused keys are dropped
 /// only at startup.
-pub const DATA_KEYS_MAX: usize = 16_384;
+pub(crate) const DATA_KEYS_MAX: usize = 16_384;
 
 /// How often a node that encrypts its store checks whether its keys were rotated.
-pub const ROTATION_LOOKED_AT: Duration = Duration::from_secs(1);
+pub(crate) const ROTATION_LOOKED_AT: Duration = Duration::from_secs(1);
 
 /// The largest JSON form of the access rules, in bytes: about 1500 users with one token each. The rules are one register, which every
 /// node reads.
-pub const ACCESS_BYTES_MAX: usize = 256 << 10;
+pub(crate) const ACCESS_BYTES_MAX: usize = 256 << 10;
 
 /// The most bytes of JSON, without whitespace, that a node parses as new access rules. The headroom allows for explicit default values.
 pub(crate) const ACCESS_INPUT_BYTES_MAX: usize = 4 * ACCESS_BYTES_MAX;
 
 /// The most roles in the access rules.
-pub const ROLES_MAX: usize = 256;
+pub(crate) const ROLES_MAX: usize = 256;
 
 /// The most grants in one role. Each request is checked against all grants of its user.
-pub const GRANTS_MAX: usize = 64;
+pub(crate) const GRANTS_MAX: usize = 64;
 
 /// The most names in the `fields` of a grant or a request. A reply repeats them in its receipt.
-pub const FIELDS_MAX: usize = 128;
+pub(crate) const FIELDS_MAX: usize = 128;
 
 /// The longest name in the `fields` of a grant or a request, in bytes.
-pub const FIELD_NAME_BYTES_MAX: usize = 256;
+pub(crate) const FIELD_NAME_BYTES_MAX: usize = 256;
 
 /// The most access tokens of one user. Several are allowed so that they can be rotated.
 pub const TOKENS_MAX: usize = 8;
 
 /// The lowest value of a user's `offline` setting, which limits how long a node serves the user without confirming the access
 /// rules. A node confirms the rules at most once a second, and each confirmation takes a round trip.
-pub const OFFLINE_MIN: Duration = Duration::from_secs(5);
+pub(crate) const OFFLINE_MIN: Duration = Duration::from_secs(5);
 
 /// If any user has the `offline` setting, a node confirms the access rules with a quorum at least this often.
-pub const CONFIRM_EVERY: Duration = Duration::from_secs(10);
+pub(crate) const CONFIRM_EVERY: Duration = Duration::from_secs(10);
 
 /// The burst size of a user's rate limit, as a duration. The requests that are allowed in this time may all arrive at once.
-pub const RATE_BURST: Duration = Duration::from_secs(1);
+pub(crate) const RATE_BURST: Duration = Duration::from_secs(1);
 
 /// How often request counts are written to the audit log. A kill loses the counts of up to one interval.
-pub const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const AUDIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a node records in its audit log where other nodes' audit logs end, so that a truncation of those logs can be detected. It
 /// does so for the nodes in its own region and in all single-node regions.
-pub const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const WITNESS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Combinations of user, region, call, keyspace and outcome that are counted separately in one interval. The rest count as `others`.
-pub const AUDIT_COUNTS_MAX: usize = 4096;
+pub(crate) const AUDIT_COUNTS_MAX: usize = 4096;
 
 /// Once an interval has this many combinations, further ones omit their DynamoDB table, so that they rarely become `others`.
 pub(crate) const AUDIT_TABLE_COUNTS_MAX: usize = 3072;
@@ -847,27 +842,27 @@ pub(crate) const AUDIT_TABLE_COUNTS_MAX: usize = 3072;
 pub(crate) const AUDIT_MISSING_TABLES_MAX: usize = 64;
 
 /// An audit log file is rotated above this many bytes.
-pub const AUDIT_FILE_BYTES: u64 = 64 << 20;
+pub(crate) const AUDIT_FILE_BYTES: u64 = 64 << 20;
 
 /// Files of the audit log that are kept: 4 GiB.
-pub const AUDIT_FILES_MAX: usize = 64;
+pub(crate) const AUDIT_FILES_MAX: usize = 64;
 
 /// How long a node caches the encryption key of a *data subject*: a partition key whose values have their own encryption key. An erasure
 /// destroys that key and then waits this long, so that all cached copies expire.
-pub const SUBJECT_KEY_LEASE: Duration = Duration::from_secs(5);
+pub(crate) const SUBJECT_KEY_LEASE: Duration = Duration::from_secs(5);
 
 /// The most keys of data subjects that a node caches.
-pub const SUBJECT_KEYS_MAX: usize = 65_536;
+pub(crate) const SUBJECT_KEYS_MAX: usize = 65_536;
 
 /// The most records per column family that a residency check counts for a keyspace that must not be on this node. An exact count is
 /// not needed, because one record is already a violation.
-pub const FOREIGN_RECORDS_COUNTED: u64 = 1000;
+pub(crate) const FOREIGN_RECORDS_COUNTED: u64 = 1000;
 
 /// How often a node that does not know the access rules retries reading them from a quorum. It rejects users until it succeeds.
-pub const ACCESS_ASKED_EVERY: Duration = Duration::from_millis(200);
+pub(crate) const ACCESS_ASKED_EVERY: Duration = Duration::from_millis(200);
 
 /// How long a request waits for the access rules if they are likely to arrive soon.
-pub const ACCESS_AWAITED: Duration = Duration::from_secs(2);
+pub(crate) const ACCESS_AWAITED: Duration = Duration::from_secs(2);
 
 /// The most rows of one reply for which the encryption keys of their data subjects are looked up concurrently.
-pub const SUBJECTS_AT_ONCE: usize = 128;
+pub(crate) const SUBJECTS_AT_ONCE: usize = 128;

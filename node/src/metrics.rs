@@ -615,7 +615,7 @@ impl Metrics {
     }
 
     /// Counts a connection that was closed because its listener had reached the connection limit.
-    pub fn connection_refused(&self, listener: &'static str) {
+    pub(crate) fn connection_refused(&self, listener: &'static str) {
         let refused = self
             .connections_refused
             .get_or_create(&[("listener", listener)]);
@@ -629,7 +629,7 @@ impl Metrics {
     }
 
     /// Adjusts the number of connections that presented no certificate to a node with `plain = "accept"`.
-    pub fn plain_connections(&self, listener: &'static str, by: i64) {
+    pub(crate) fn plain_connections(&self, listener: &'static str, by: i64) {
         let labels = [("listener", listener)];
         self.plain_connections.get_or_create(&labels).inc_by(by);
     }
@@ -680,7 +680,7 @@ impl Metrics {
     }
 
     /// Records when this node's certificate expires, in Unix seconds.
-    pub fn certificate_ends_at(&self, unix_seconds: i64) {
+    pub(crate) fn certificate_ends_at(&self, unix_seconds: i64) {
         self.certificate_expires.set(unix_seconds);
     }
 
@@ -709,7 +709,7 @@ impl Metrics {
     }
 
     /// Records the version of the storage format in which the node writes new records.
-    pub fn writes_format(&self, format: u8) {
+    pub(crate) fn writes_format(&self, format: u8) {
         self.format_written.set(format.into());
     }
 
@@ -735,7 +735,7 @@ impl Metrics {
     }
 
     /// How long the disk has gone without an expected sync. Zero while no link is up, because the node may then have nothing to write.
-    pub fn disk_silent_for(&self) -> Duration {
+    pub(crate) fn disk_silent_for(&self) -> Duration {
         self.disk_timer().silent_for(Instant::now())
     }
 

@@ -10,7 +10,7 @@
 //! Shutdown answers every request that the node has received, or reports it as not applied:
 //!
 //! 1. Health checks report `NOT_SERVING`. New requests from clients and peers are rejected as not applied.
-//! 2. Requests in progress finish, within [`DRAIN_WITHIN`].
+//! 2. Requests in progress finish, within `DRAIN_WITHIN`.
 //! 3. Pipes (the clients' request streams) end with a status that tells clients to resend their unanswered requests.
 //!    Then the listeners close.
 //! 4. The peers end their links to this node, so no more forwarded requests are in transit.

@@ -128,7 +128,7 @@ pub enum Console {
 
 impl Console {
     /// Whether the console and the gateway are served on this address.
-    pub fn is_served_on(self, address: IpAddr) -> bool {
+    pub(crate) fn is_served_on(self, address: IpAddr) -> bool {
         match self {
             Console::Local => address.is_loopback(),
             Console::On => true,

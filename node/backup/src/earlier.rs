@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// A restore that a keyspace had gone through before its backup. It has the fields of `EarlierRestore`.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct SavedRestore {
     cluster: String,
     keyspace: String,

@@ -52,7 +52,6 @@ pub const MANIFEST: &str = "manifest";
 
 /// Describes what is being backed up.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Plan {
     /// A random number that every file of the backup contains.
     pub id: u64,
@@ -93,7 +92,6 @@ pub struct Plan {
 
 /// One keyspace of a backup.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Keyspace {
     /// The keyspace's name.
     pub name: String,
@@ -116,7 +114,6 @@ pub struct Keyspace {
 
 /// Describes a finished backup.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Manifest {
     /// The plan with which the backup was started.
     #[serde(flatten)]
@@ -150,7 +147,6 @@ impl Manifest {
 
 /// Describes the file of one shard.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Note {
     /// The file's name.
     pub file: String,
@@ -166,7 +162,6 @@ pub struct Note {
 
 /// A shard to be read or written.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Shard {
     /// The keyspace's name.
     pub keyspace: String,
@@ -405,7 +400,6 @@ impl<W: Write> ShardEncoder<W> {
 
 /// A page whose checksum was verified.
 #[derive(PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct StoredPage {
     /// The page's bytes.
     pub page: Vec<u8>,

@@ -171,7 +171,6 @@ pub fn has_running_check(listed: &[IndexInfo], keyspaces: &[String]) -> bool {
 
 /// Follows the builds of restored indexes. A build can take any time, so a restore waits for as long as one advances.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Builds {
     /// The most work that a listing has reported, and the time of the first such listing.
     furthest: Option<(u64, Instant)>,

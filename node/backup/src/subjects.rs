@@ -26,7 +26,6 @@ pub fn majority_responds(
 
 /// The reason why the keys of a shard cannot be copied.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyShardError {
     /// A page does not match its checksum.
     #[error("a page was damaged in transit (checksum mismatch); run the command again")]

@@ -30,7 +30,6 @@ pub fn is_node_state(kind: &[u8]) -> bool {
 
 /// The fields of a table's definition that locate its items.
 #[derive(Deserialize, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Table {
     /// The table's name.
     pub name: String,

@@ -170,7 +170,7 @@ pub struct Grant {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_in: Option<Vec<String>>,
     /// The smallest count that `Kv.Overlap`, which counts the elements that two sets share, reveals to the user. Overrides
-    /// [`OVERLAP_LEAST`](crate::limits::OVERLAP_LEAST).
+    /// `OVERLAP_LEAST`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<u32>,
     /// Only these fields of a map, or these top-level members of a register that holds a JSON object.

@@ -23,7 +23,6 @@ const SECRET_CHARS: usize = 40;
 /// A user's access key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AccessKey {
     /// The public ID.
     pub id: String,

@@ -6,7 +6,6 @@ macro_rules! kinds {
     ($($variant:ident = $name:literal,)*) => {
         /// The reason of a failure. There is one value for each name that clients see.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        #[non_exhaustive]
         pub enum FailureKind {
             /// A reason of the core. It is always one [that clients see](Reason::for_clients).
             Core(Reason),

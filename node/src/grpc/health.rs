@@ -44,7 +44,7 @@ pub async fn service() -> (Reporter, HealthServer<impl Health>) {
 }
 
 impl Reporter {
-    /// Updates the service from the driver's status every [`HEALTH_INTERVAL`], until the future is dropped.
+    /// Updates the service from the driver's status every `HEALTH_INTERVAL`, until the future is dropped.
     pub async fn keep(&self, service: Arc<Service>) {
         let mut ticks = tokio::time::interval(HEALTH_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

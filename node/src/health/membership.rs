@@ -33,7 +33,6 @@ pub(super) fn reaches_majority(reply: &StatusReply) -> bool {
 
 /// A node's role in the cluster's quorums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Role {
     /// The node counts toward quorums.
     Voter,
@@ -105,7 +104,7 @@ impl<'a> Membership<'a> {
     }
 
     /// Returns the role of the node that sent a reply.
-    pub fn role_of(&self, reply: &StatusReply) -> Role {
+    pub(crate) fn role_of(&self, reply: &StatusReply) -> Role {
         match reply.removed {
             true => Role::Removed,
             false => self.role(&reply.node),

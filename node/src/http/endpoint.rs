@@ -37,7 +37,6 @@ pub trait Endpoint: Tables {
 }
 
 /// The body of a request to an endpoint. It stays charged until the endpoint has responded.
-#[non_exhaustive]
 pub enum EndpointBody<'a> {
     /// The server has already read or rejected the body.
     Read(Result<Bytes, Rejection>),
@@ -65,7 +64,6 @@ pub type StartEndpoint = fn(LocalNode) -> Arc<dyn Endpoint>;
 
 /// The reason why the body of a request was not read.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Rejection {
     /// The request may come from another website. Holds the message.
     Forbidden(&'static str),

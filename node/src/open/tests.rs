@@ -24,7 +24,9 @@ mod redo;
 
 use super::*;
 use crate::configuration;
-use crate::settings::{KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings};
+use crate::settings::{
+    KeyspaceSettings, NodeSettings, RegionSettings, TopologySettings, TopologySpec,
+};
 
 /// Opens a node without ever requesting a stop.
 fn open(plan: Plan<'_>) -> Result<Node, OpenError> {
@@ -41,7 +43,7 @@ fn names_with(value_type: &str, ttl: Option<&str>) -> Names {
         peer_address: format!("127.0.0.1:{port}"),
         client_address: format!("127.0.0.1:{}", port + 1),
     };
-    Names::new(&TopologySettings {
+    TopologySpec::from(TopologySettings {
         cluster_id: "opening".to_owned(),
         epoch: 1,
         regions: vec![RegionSettings {
@@ -60,6 +62,7 @@ fn names_with(value_type: &str, ttl: Option<&str>) -> Names {
             stated: crate::settings::Stated::ALL,
         }],
     })
+    .names()
     .unwrap()
 }
 

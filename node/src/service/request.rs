@@ -94,7 +94,7 @@ impl Service {
     }
 
     /// Marks the node as stopping. It reports itself as unhealthy from now on.
-    pub fn begin_to_stop(&self) {
+    pub(crate) fn begin_to_stop(&self) {
         self.base.stopping.store(true, Ordering::SeqCst);
         self.wake_waiting_streams();
     }
@@ -118,7 +118,7 @@ impl Service {
     }
 
     /// Flushes the traces that have not been exported yet.
-    pub async fn finish_traces(self: &Arc<Service>) {
+    pub(crate) async fn finish_traces(self: &Arc<Service>) {
         // A panic in the task is reported by the panic hook, and nothing depends on the result.
         let _ = self
             .blocking(|service| service.requests.traces.finish())

@@ -7,7 +7,6 @@ use super::source::Partial;
 
 /// The additional host names and origins that the HTTP API accepts from browsers. Both lists are empty by default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct HttpSettings {
     /// Host names by which requests may address the node, besides `localhost` and IP addresses.
     pub allowed_hosts: Vec<String>,

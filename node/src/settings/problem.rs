@@ -94,7 +94,7 @@ impl SettingsError {
     ///
     /// # Errors
     /// If the list is not empty.
-    pub fn none_of(problems: Vec<Problem>) -> Result<(), SettingsError> {
+    pub(crate) fn none_of(problems: Vec<Problem>) -> Result<(), SettingsError> {
         if problems.is_empty() {
             Ok(())
         } else {

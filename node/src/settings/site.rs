@@ -48,7 +48,6 @@ const TOKEN_SECRET_CHARS: usize = 43;
 
 /// The connection from a site to its hub.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct HubSettings {
     /// The hub's nodes, in the order in which the site tries them. There is at least one. Each URL is `http://host:port` or
     /// `https://host:port`.

@@ -18,7 +18,6 @@ const CACHE_BYTES_MIN: u64 = 4 << 20;
 
 /// The settings of a node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct StorageSettings {
     /// Memory for the storage engine's cache and write buffers, in bytes.
     pub cache_bytes: u64,

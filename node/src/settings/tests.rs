@@ -285,7 +285,7 @@ fn unknown_nodes_are_rejected() {
 
 #[test]
 fn names_map_to_numbers_in_file_order_and_numbers_map_back_to_names() {
-    let names = Names::new(&topology()).unwrap();
+    let names = TopologySpec::from(topology()).names().unwrap();
     assert_eq!(names.region("eu-central"), Some(RegionId(1)));
     assert_eq!(names.region_name(RegionId(2)), "ap-northeast");
     assert_eq!(names.node("ap-northeast-1"), Some(NodeId(2)));
@@ -305,7 +305,7 @@ fn the_digest_covers_the_shared_settings_but_not_the_addresses() {
     let digest = |change: fn(&mut TopologySettings)| {
         let mut topology = topology();
         change(&mut topology);
-        Names::new(&topology).unwrap().digest()
+        TopologySpec::from(topology).names().unwrap().digest()
     };
     let same = digest(|_| {});
     assert_eq!(

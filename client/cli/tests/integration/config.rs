@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hansa_node::configuration::fetched_file;
 use hansa_node::identity::Identity;
-use hansa_node::settings::{Names, TopologySpec};
+use hansa_node::settings::TopologySpec;
 use rustix::process::{Pid, Signal, kill_process};
 
 fn hansa(folder: &Path, arguments: &[&str]) -> Output {
@@ -164,8 +164,8 @@ fn config_check_rejects_a_mismatched_data_directory_and_ipv6_without_brackets() 
     hansa(folder.path(), &["config", "init", "new"]);
     let path = folder.path().join("new/topology.toml");
     let topology = fs::read_to_string(&path).unwrap();
-    let settings = TopologySpec::from_text(&path, &topology).unwrap().topology;
-    let names = Names::new(&settings).unwrap();
+    let settings = TopologySpec::from_text(&path, &topology).unwrap();
+    let names = settings.names().unwrap();
     let data = folder.path().join("new/data");
     fs::create_dir(&data).unwrap();
     let identity = Identity::first(names.cluster_id(), "us-east-1", names.layout());

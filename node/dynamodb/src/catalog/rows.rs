@@ -59,7 +59,6 @@ impl Kind {
 /// The options of `hansa dynamodb init`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Settings {
     /// Replaces [`DEFAULT_KEYSPACE`].
     pub default_keyspace: Option<String>,

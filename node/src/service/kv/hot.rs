@@ -165,7 +165,7 @@ mod tests {
         let topology = TopologySpec::from_text("t".as_ref(), TOPOLOGY_EXAMPLE)
             .unwrap()
             .topology;
-        let names = Names::new(&topology).unwrap();
+        let names = TopologySpec::from(topology).names().unwrap();
         let began = Instant::now();
         let hot = HotKeys::new(began);
         let ask = |key: &str| {
@@ -204,7 +204,7 @@ mod tests {
         let topology = TopologySpec::from_text("t".as_ref(), &text)
             .unwrap()
             .topology;
-        let names = Names::new(&topology).unwrap();
+        let names = TopologySpec::from(topology).names().unwrap();
         let began = Instant::now();
         let hot = HotKeys::new(began);
         for (keyspace, samples) in [(CATALOG, 100), ("profiles", 2)] {

@@ -58,7 +58,6 @@ impl Client {
 
 /// The properties of a keyspace that an endpoint depends on.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct KeyspaceFacts {
     /// Whether the keyspace has registers that only strong writes change, and has no time to live, parts or subject keys.
     pub has_plain_strong_registers: bool,

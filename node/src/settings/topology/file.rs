@@ -28,7 +28,6 @@ use crate::settings::{
 
 /// The complete contents of a topology file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct TopologySpec {
     /// The regions, nodes and keyspaces.
     pub topology: TopologySettings,

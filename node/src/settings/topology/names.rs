@@ -22,7 +22,7 @@ use super::history::{Cause, History};
 use super::numbers::{Numbers, Reuse};
 use super::protection::{KEYS_TYPE, Protections};
 use super::zones::grouping;
-use super::{TopologySettings, default_level_from, mixing_from, ttl_from, value_type_from};
+use super::{default_level_from, mixing_from, ttl_from, value_type_from};
 use crate::settings::problem::{Problem, SettingsError};
 
 /// The name, region and addresses of a node.
@@ -87,14 +87,6 @@ pub struct Names {
 }
 
 impl Names {
-    /// Numbers everything in file order.
-    ///
-    /// # Errors
-    /// [`SettingsError`] when the topology has problems.
-    pub fn new(settings: &TopologySettings) -> Result<Names, SettingsError> {
-        TopologySpec::from(settings.clone()).names()
-    }
-
     pub(super) fn numbered(
         described: &TopologySpec,
         numbers: Option<Numbers>,
@@ -487,7 +479,7 @@ impl Names {
     }
 
     /// The name, region and addresses of a node.
-    pub fn node_names(&self, node: NodeId) -> Option<&NodeNames> {
+    pub(crate) fn node_names(&self, node: NodeId) -> Option<&NodeNames> {
         self.nodes.get(usize::from(node.0))
     }
 
@@ -498,12 +490,12 @@ impl Names {
     }
 
     /// A keyspace by number. `None` for the system keyspace, which stores the cluster's own settings.
-    pub fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
+    pub(crate) fn keyspace_names(&self, id: KeyspaceId) -> Option<&KeyspaceNames> {
         self.keyspaces.get(usize::from(id.0))
     }
 
     /// A keyspace's name; `?` for a number the topology does not know.
-    pub fn keyspace_name(&self, id: KeyspaceId) -> &str {
+    pub(crate) fn keyspace_name(&self, id: KeyspaceId) -> &str {
         self.keyspace_names(id).map_or("?", |it| &it.name)
     }
 

@@ -20,7 +20,6 @@ pub const UNDROP: &str = "undrop=";
 
 /// The result of [`NodePool::requested`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RequestedTopology {
     /// The complete topology.
     pub spec: TopologySpec,

@@ -10,7 +10,6 @@ use hansa_certs::files::Folder;
 use hansa_certs::{Dialler, Kind, dns_name, tls};
 use hansa_node::cipher::sha256;
 use hansa_node::limits::CERTS_LOOKED_AT;
-use hansa_node::settings::Names;
 use hansa_node::store::Engine;
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::peer_client::PeerClient;
@@ -380,7 +379,7 @@ async fn a_peer_connection_requires_the_certificate_of_the_node_named_in_its_han
     let authority = certificates();
     let mut cluster = secured(3, authority.path().to_owned());
     let settings = cluster.settings(0).clone();
-    let names = Names::new(&settings.topology).unwrap();
+    let names = settings.topology_file().names().unwrap();
     let hello = v1::PeerHello {
         format_version: 6,
         newest_format: 6,

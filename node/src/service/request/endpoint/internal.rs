@@ -29,7 +29,6 @@ pub const MERGED_ROW_PREFIX: &[u8] = b"r";
 
 /// A version of an internal row, from a change stream.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct InternalValue {
     /// The index of the row's shard.
     pub shard: u16,
@@ -47,7 +46,6 @@ pub struct InternalValue {
 
 /// A page of the changes to internal rows.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct InternalPage {
     /// The puts, current or not, and then the existing rows. Values that have expired are omitted.
     pub values: Vec<InternalValue>,

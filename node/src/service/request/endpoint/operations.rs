@@ -73,7 +73,6 @@ impl Address {
 
 /// How a transaction uses a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Access {
     /// The row is only read.
     Read,
@@ -85,7 +84,6 @@ pub enum Access {
 
 /// The rows of a paginated read. [`LocalNode::page`] sets the request's page token, page size and options.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Query {
     /// A scan of a keyspace.
     Scan(v1::ScanRequest),
@@ -95,7 +93,6 @@ pub enum Query {
 
 /// A page of a [`Query`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Page {
     /// The rows, in the order of the query.
     pub rows: Vec<v1::ScanRow>,
@@ -107,7 +104,6 @@ pub struct Page {
 
 /// A value from a change stream.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct LoggedValue {
     /// The value that was written.
     pub value: Bytes,
@@ -121,7 +117,6 @@ pub struct LoggedValue {
 
 /// The values that one page of a change stream has put.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct LoggedPage {
     /// The values, without those that have expired.
     pub values: Vec<LoggedValue>,

@@ -15,7 +15,6 @@ use crate::service::Service;
 
 /// A protection that a table's settings request, and that only the cluster can provide.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Claim {
     /// Encryption at rest.
     Encryption,
