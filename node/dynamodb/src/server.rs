@@ -109,7 +109,7 @@ fn error_of(rejection: Rejection) -> Error {
         Rejection::Overloaded => {
             Error::throttled("Too many large requests are in progress on this node; retry later")
         }
-        _ => Error::new(
+        Rejection::Incomplete => Error::new(
             SERIALIZATION,
             "The request body is incomplete, and was not processed; send it again",
         ),

@@ -60,7 +60,7 @@ pub(in crate::service) struct JoinWait {
     dir: PathBuf,
     awaited: Awaited,
     is_waiting: AtomicBool,
-    /// The nodes whose handshake is still missing. The local node is one of them until `NEW_CLUSTER_AFTER` has passed, if that applies.
+    /// The nodes whose handshake is still missing. The local node is one of them until [`NEW_CLUSTER_AFTER`] has passed, if that applies.
     missing: Mutex<BTreeSet<NodeId>>,
 }
 

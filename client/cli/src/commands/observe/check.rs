@@ -61,7 +61,7 @@ pub(crate) async fn run(args: &CheckArgs) -> Result<Code, Failure> {
     let code = match health.severity() {
         Severity::Ok => Code::Ok,
         Severity::Warning => Code::WARNING,
-        _ => Code::CRITICAL,
+        Severity::Critical => Code::CRITICAL,
     };
     code_after_printing(output::bytes(text.as_bytes()), code)
 }

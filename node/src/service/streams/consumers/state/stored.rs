@@ -101,7 +101,7 @@ pub(crate) struct Stored {
     pub(crate) retries: u64,
     /// The time of each member's last save, by its own clock.
     members: BTreeMap<String, u64>,
-    /// The length of each member's lease in milliseconds, if it is not `CONSUMER_LEASE`.
+    /// The length of each member's lease in milliseconds, if it is not [`CONSUMER_LEASE`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     leases: BTreeMap<String, u64>,
     pub(crate) slices: Vec<Slice>,
