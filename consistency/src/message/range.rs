@@ -12,6 +12,10 @@ use crate::session::Context;
 /// The bit in the encoded obstacle of a report that announces [`RangeReport::omitted`].
 const HAS_OMITTED: u8 = 8;
 
+/// The tags of the encoded queries. Versions before 0.4.0 used 0 and 1.
+const SCAN: u8 = 2;
+const INDEX_QUERY: u8 = 3;
+
 /// A request that lists rows in the order of their *positions*. In a scan, a row's position is its storage key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RangeQuery {
@@ -28,12 +32,12 @@ pub struct RangeRequest {
     pub round: u64,
     /// The range of one page. The voter ignores the limit.
     pub query: RangeQuery,
-    /// Only from stored format 5 on.
-    pub omission: Option<Omission>,
+    /// Which dead rows the voter may leave out.
+    pub omission: Omission,
 }
 
 /// Lets a voter omit the deleted and expired rows whose state it knows to be chosen.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Omission {
     /// The time at which the scan evaluates expiry.
     pub moment: Hlc,
@@ -141,33 +145,28 @@ impl RangeQuery {
 impl Encode for RangeRequest {
     fn encode(&self, out: &mut Encoder) {
         out.number(self.round);
-        out.u8(match (&self.query, &self.omission) {
-            (RangeQuery::Scan(_), None) => 0,
-            (RangeQuery::Index(_), None) => 1,
-            (RangeQuery::Scan(_), Some(_)) => 2,
-            (RangeQuery::Index(_), Some(_)) => 3,
-        });
         match &self.query {
-            RangeQuery::Index(query) => out.put(query),
+            RangeQuery::Index(query) => {
+                out.u8(INDEX_QUERY);
+                out.put(query);
+            }
             RangeQuery::Scan(scan) => {
+                out.u8(SCAN);
                 out.number(scan.keyspace.0.into());
                 out.put(&scan.range);
                 out.put(&scan.order);
                 out.number(scan.limit as u64);
             }
         }
-        if let Some(omission) = &self.omission {
-            out.put(&omission.moment);
-            out.list(omission.except.iter().cloned());
-        }
+        out.put(&self.omission.moment);
+        out.list(self.omission.except.iter().cloned());
     }
     fn decode(input: &mut Decoder) -> Decoded<RangeRequest> {
         let round = input.number("round")?;
         let what = "kind of range query";
-        let kind = input.u8(what)?;
-        let query = match kind {
-            1 | 3 => RangeQuery::Index(input.get()?),
-            0 | 2 => RangeQuery::Scan(Scan {
+        let query = match input.u8(what)? {
+            INDEX_QUERY => RangeQuery::Index(input.get()?),
+            SCAN => RangeQuery::Scan(Scan {
                 keyspace: KeyspaceId(input.small("keyspace")?),
                 range: input.get()?,
                 order: input.get()?,
@@ -175,12 +174,9 @@ impl Encode for RangeRequest {
             }),
             _ => return Err(DecodeError::Malformed { what }),
         };
-        let omission = match kind {
-            2 | 3 => Some(Omission {
-                moment: input.get()?,
-                except: input.list("rows")?,
-            }),
-            _ => None,
+        let omission = Omission {
+            moment: input.get()?,
+            except: input.list("rows")?,
         };
         Ok(RangeRequest {
             round,

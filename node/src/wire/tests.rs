@@ -166,7 +166,7 @@ fn range_messages() -> [Message; 2] {
     let request = RangeRequest {
         round: 4,
         query: RangeQuery::Index(index_query()),
-        omission: None,
+        omission: Default::default(),
     };
     let row = RowReport {
         row: a_row(),

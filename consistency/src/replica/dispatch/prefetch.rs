@@ -16,7 +16,7 @@ use crate::codec::Encode;
 use crate::key::{Row, ShardId, partition_prefix, prefix_end};
 use crate::layout;
 use crate::limits::{COLLECT_ROW_BYTES, TRANSFER_PAGE_BYTES, TRANSFER_ROW_BYTES};
-use crate::message::range::{RangeQuery, RangeRequest};
+use crate::message::range::{Omission, RangeQuery, RangeRequest};
 use crate::message::{
     Fetch, History, Message, Need, Prefix, Repair, Run, Snapshot, Transfer, Votes,
 };
@@ -303,10 +303,9 @@ impl Replica {
         let reader = self.listing_reader(query.extent().2, reads);
         let step = Step::new(now, &reader);
         let (bytes_max, at) = (self.batches.listed_bytes, self.clock.moment(now));
-        let omits = true;
         let listed = match query {
-            RangeQuery::Scan(_) => self.list_strong(&step, query, bytes_max, at, omits),
-            RangeQuery::Index(it) => self.list_strong_entries(&step, it, bytes_max, at, omits),
+            RangeQuery::Scan(_) => self.list_strong(&step, query, bytes_max, at),
+            RangeQuery::Index(it) => self.list_strong_entries(&step, it, bytes_max, at),
         };
         // The step reports a damaged record.
         if let Ok((listing, _)) = listed
@@ -316,7 +315,7 @@ impl Replica {
             let request = RangeRequest {
                 round: 0,
                 query,
-                omission: None,
+                omission: Omission::default(),
             };
             let _ = self.report_range(&step, &request, Some(&listing.rows));
         }

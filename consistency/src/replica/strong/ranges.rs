@@ -68,8 +68,8 @@ struct Round {
     /// The definition, for an index query.
     index: Option<Index>,
     own: Listing,
-    /// Covers the dead rows that `own` omits. `None` if the replicas omit no rows in this round.
-    omitted: Option<Context>,
+    /// Covers the dead rows that `own` omits.
+    omitted: Context,
     /// Covers the rows that had left the index when `own` was listed. The index may be dropped before the round ends.
     removals: Context,
     /// The time at which the round evaluates expiry. The request advances the clocks of the voters to it.
@@ -140,25 +140,23 @@ impl Replica {
             return self.finish(step, id, Err(refusal));
         }
         let moment = self.clock.read(step.now);
-        let omits = true;
-        let (own, runs) =
-            match self.list_strong(step, &query, self.batches.listed_bytes, moment, omits) {
-                Ok(listed) => listed,
-                Err(damage) => {
-                    let refusal = self.handle_damage(step, damage);
-                    return self.finish(step, id, Err(refusal));
-                }
-            };
-        let omitted = omits.then(|| runs.context());
+        let (own, runs) = match self.list_strong(step, &query, self.batches.listed_bytes, moment) {
+            Ok(listed) => listed,
+            Err(damage) => {
+                let refusal = self.handle_damage(step, damage);
+                return self.finish(step, id, Err(refusal));
+            }
+        };
+        let omitted = runs.context();
         self.remember_runs(RunKind::Chosen, runs);
         let dead = own
             .rows
             .iter()
             .filter(|it| !it.record.state.is_found(moment));
-        let omission = omits.then(|| Omission {
+        let omission = Omission {
             moment,
             except: dead.map(|it| it.row.clone()).collect(),
-        });
+        };
         let timeouts = shards
             .iter()
             .map(|it| self.attempt_timeout(now, *it, attempts.into()));
@@ -301,8 +299,8 @@ impl Replica {
                 None => doubted.push(row.clone()),
             }
         }
-        let omitted = round.reports.values().map(|it| &it.omitted);
-        for seen in omitted.chain([&round.omitted]).flatten() {
+        let omitted = round.reports.values().flat_map(|it| &it.omitted);
+        for seen in omitted.chain([&round.omitted]) {
             context.join(seen);
         }
         context.join(&round.removals);

@@ -166,7 +166,7 @@ fn scans_reports_and_backfills_seek_past_internal_rows() {
         let request = RangeRequest {
             round: 1,
             query,
-            omission: None,
+            omission: Default::default(),
         };
         let report =
             inspection::range_report(&bench.replica, bench.now, &bench.disk, &request).unwrap();

@@ -19,28 +19,22 @@ use super::Round;
 use super::report::digest_of;
 
 impl Replica {
-    /// Lists a page of a strong query. If `omits` is set, also returns the runs of the rows that it has omitted.
+    /// Lists a page of a strong query. Also returns the runs of the rows that it has omitted.
     pub(crate) fn list_strong(
         &self,
         step: &Step<'_>,
         query: &RangeQuery,
         bytes_max: usize,
         at: Hlc,
-        omits: bool,
     ) -> Result<(Listing, RunFinder), Damaged> {
-        let listing = match query {
-            RangeQuery::Scan(scan) if omits => {
-                return self.list_omitting(step, scan, bytes_max, at);
-            }
-            RangeQuery::Scan(scan) => self.list_scan(step, scan, bytes_max, at, None)?,
+        match query {
+            RangeQuery::Scan(scan) => self.list_omitting(step, scan, bytes_max, at),
             RangeQuery::Index(query) => {
-                let (mut listing, runs) =
-                    self.list_strong_entries(step, query, bytes_max, at, omits)?;
+                let (mut listing, runs) = self.list_strong_entries(step, query, bytes_max, at)?;
                 self.drop_false_entries(query, &mut listing);
-                return Ok((listing, runs));
+                Ok((listing, runs))
             }
-        };
-        Ok((listing, RunFinder::default()))
+        }
     }
 
     /// Makes the reads of [`Replica::list_strong`] for an index query, but does not parse the values.
@@ -50,11 +44,10 @@ impl Replica {
         query: &IndexQuery,
         bytes_max: usize,
         at: Hlc,
-        omits: bool,
     ) -> Result<(Listing, RunFinder), Damaged> {
-        let skips = omits.then(|| self.skips(RunKind::Chosen, at));
+        let skips = Some(self.skips(RunKind::Chosen, at));
         self.list_entries(step, query, bytes_max, at, skips, |row, record| {
-            Ok(omits && (record.retired || self.chosen_run_of(step, row, record, at)?.is_some()))
+            Ok(record.retired || self.chosen_run_of(step, row, record, at)?.is_some())
         })
     }
 
@@ -104,7 +97,6 @@ impl Replica {
     /// Confirms a reported row that this replica has omitted, if every voter that lists the row has the same state. Such a voter only lacks
     /// the proof, for example because it missed the accept request.
     pub(super) fn confirm_omitted(&self, step: &Step<'_>, round: &Round, row: &Row) -> Option<Run> {
-        round.omitted.as_ref()?;
         // The strong read of the row reports a damaged record.
         let record = self.record(step, row).ok()??;
         let run = self

@@ -11,7 +11,6 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use crate::clock::Hlc;
 use crate::key::{KeyRange, NodeId, Order, Row, ShardId, key_prefix};
 use crate::layout;
 use crate::message::Message;
@@ -88,7 +87,7 @@ impl Replica {
         report.shards.sort_unstable();
         let (listing, runs) = match own {
             Some(_) => (Listing::default(), RunFinder::default()),
-            None => self.list_reported(step, &query, request.omission.as_ref())?,
+            None => self.list_reported(step, &query, &request.omission)?,
         };
         let unsettled = match self.unsettled_rows(step, &query.until(listing.next.as_ref()))? {
             Ok(rows) => rows,
@@ -170,14 +169,12 @@ impl Replica {
         &self,
         step: &Step<'_>,
         query: &RangeQuery,
-        omission: Option<&Omission>,
+        omission: &Omission,
     ) -> Result<(Listing, RunFinder), Damaged> {
         // The same rows can be larger here than on the serving replica, and the report should still reach the end of its page.
         let bytes_max = 2 * self.batches.listed_bytes;
-        let at = omission.map_or(Hlc::ZERO, |it| it.moment);
-        let (mut listing, runs) =
-            self.list_strong(step, query, bytes_max, at, omission.is_some())?;
-        for row in omission.into_iter().flat_map(|it| &it.except) {
+        let (mut listing, runs) = self.list_strong(step, query, bytes_max, omission.moment)?;
+        for row in &omission.except {
             if let Some(record) = self.record(step, row)?.filter(|it| !it.retired) {
                 listing.rows.push(ListedRow {
                     position: row.as_bytes().clone(),
