@@ -258,14 +258,14 @@ fn numbers<T: TryFrom<u64>>(numbers: Vec<u64>, what: &'static str) -> Decoded<Ve
     numbers.into_iter().map(small).collect()
 }
 
-/// A keyspace, its read-only regions, and whether it is regional. The last two are encoded as flags.
-struct Placed(Keyspace, Vec<RegionId>, bool);
+/// A keyspace and its read-only regions, which are encoded as flags.
+struct Placed(Keyspace, Vec<RegionId>);
 
 impl Encode for Placed {
     fn encode(&self, out: &mut Encoder) {
-        let Placed(keyspace, read_only, is_regional) = self;
+        let Placed(keyspace, read_only) = self;
         let mark = |region| READ_ONLY * u64::from(read_only.contains(region));
-        out.u8(keyspace.value_type as u8 | (REGIONAL * u8::from(*is_regional)));
+        out.u8(keyspace.value_type as u8 | (REGIONAL * u8::from(keyspace.is_regional)));
         out.list(keyspace.regions.iter().map(|it| u64::from(it.0) | mark(it)));
         out.number(keyspace.replicas.into());
         out.number(keyspace.shards.into());
@@ -291,8 +291,9 @@ impl Encode for Placed {
                 false => Mixing::StrongWins,
             },
             ttl: input.option()?.map(Duration::from_millis),
+            is_regional: first & REGIONAL != 0,
         };
-        Ok(Placed(keyspace, read_only, first & REGIONAL != 0))
+        Ok(Placed(keyspace, read_only))
     }
 }
 
@@ -308,13 +309,9 @@ impl Encode for Topology {
             let id = KeyspaceId(at as u16);
             let all_regions = (id, RegionId(0))..=(id, RegionId(u8::MAX));
             let read_only = self.read_only.range(all_regions);
-            Placed(
-                keyspace.clone(),
-                read_only.map(|it| it.1).collect(),
-                self.is_regional(id),
-            )
+            Placed(keyspace.clone(), read_only.map(|it| it.1).collect())
         }));
-        let system = self.system.clone().map(|it| Placed(it, Vec::new(), false));
+        let system = self.system.clone().map(|it| Placed(it, Vec::new()));
         out.option(system.as_ref());
     }
     fn decode(input: &mut Decoder) -> Decoded<Topology> {
@@ -327,24 +324,15 @@ impl Encode for Topology {
         }
         let keyspaces: Vec<Placed> = input.list("keyspaces")?;
         let numbered = (0..=u16::MAX).map(KeyspaceId).zip(&keyspaces);
-        let regional: Vec<_> = numbered
-            .clone()
-            .filter(|it| it.1.2)
-            .map(|it| it.0)
-            .collect();
         let read_only = numbered.flat_map(|(id, it)| it.1.iter().map(move |region| (id, *region)));
-        let mut topology = Topology {
+        Ok(Topology {
             cluster,
             regions,
             read_only: read_only.collect(),
             keyspaces: keyspaces.into_iter().map(|it| it.0).collect(),
             system: input.option::<Placed>()?.map(|it| it.0),
             former: BTreeMap::new(),
-        };
-        regional
-            .into_iter()
-            .for_each(|id| topology.set_regional(id));
-        Ok(topology)
+        })
     }
 }
 

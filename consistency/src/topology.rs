@@ -17,9 +17,6 @@ use crate::quorum::Voters;
 
 pub(crate) use zones::spread;
 
-/// Marks a regional keyspace in [`Topology::read_only`], because the released structs cannot gain a field. No region has this number.
-const REGIONAL: RegionId = RegionId(u8::MAX);
-
 /// The type of a keyspace's rows. It is declared per keyspace, so two regions cannot create the same key with different
 /// types.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -81,6 +78,9 @@ pub struct Keyspace {
     pub mixing: Mixing,
     /// The time to live of registers, counters and set elements; `None` if they do not expire. A register's write can override it.
     pub ttl: Option<Duration>,
+    /// Whether each region has its own quorums. Operations at level `strong` are then linearizable only within a region. Such a keyspace
+    /// must hold registers.
+    pub is_regional: bool,
 }
 
 impl Keyspace {
@@ -117,12 +117,11 @@ pub struct Topology {
     /// Nodes that have left or are leaving, with their regions. Rows and logs still refer to these nodes by number, so a node number
     /// always belongs to the same region.
     ///
-    /// From stored format 3 on, a later topology may give such a number to a new node. The node that proposes that topology must ensure
+    /// A later topology may give such a number to a new node. The node that proposes that topology must ensure
     /// that the former node was not force-removed, that every member knows a configuration without the former node, and that the former
     /// node can no longer connect.
     pub former: BTreeMap<NodeId, RegionId>,
-    /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it. The set also has one entry for each
-    /// [regional](Topology::set_regional) keyspace.
+    /// Regions that hold a keyspace and serve its reads, but neither write it nor vote on it.
     pub read_only: BTreeSet<(KeyspaceId, RegionId)>,
 }
 
@@ -161,13 +160,7 @@ impl Topology {
 
     /// Whether each region of a keyspace has its own quorums.
     pub fn is_regional(&self, id: KeyspaceId) -> bool {
-        self.read_only.contains(&(id, REGIONAL))
-    }
-
-    /// Gives each region of a new keyspace its own quorums. Operations at level `strong` are then linearizable only within a region. The
-    /// keyspace must hold registers, and needs stored format 4.
-    pub fn set_regional(&mut self, id: KeyspaceId) {
-        self.read_only.insert((id, REGIONAL));
+        self.keyspace(id).is_some_and(|it| it.is_regional)
     }
 
     /// Whether a keyspace is purged. A purged keyspace keeps its position, and its ID is never used again.
@@ -267,6 +260,7 @@ mod tests {
                 shards: 256,
                 mixing: Mixing::StrongWins,
                 ttl: None,
+                is_regional: false,
             }],
         }
     }

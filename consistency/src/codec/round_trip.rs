@@ -93,7 +93,9 @@ fn field(random: &mut Random, what: &str, is_first: bool) -> Bytes {
         // These versions are fields of `Moves`. Avoid 0, because a configuration whose `Moves` has the default value omits its former nodes
         // from the encoding, and would not round-trip.
         "version" => out.number(1 + roll),
-        "kind of range query" => out.u8(random.below(3) as u8),
+        "kind of range query" => out.u8(2 + random.below(2) as u8),
+        // Bit 7 marks a regional keyspace.
+        "keyspace type" => out.u8((random.below(8) | (random.below(2) << 7)) as u8),
         // Bit 3 announces the context of the rows that a report omits.
         "obstacle and flags" => out.u8((random.below(5) | (random.below(2) << 3)) as u8),
         "action" => out.u8(random.below(15) as u8),

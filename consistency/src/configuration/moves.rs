@@ -332,9 +332,6 @@ fn with_keyspaces_of(before: &Topology, next: &Topology) -> Result<Topology, Mov
         from.read_only
             .extend(roles.filter(|it| next.read_only.contains(it)));
         from.keyspaces.push(keyspace);
-        if next.is_regional(id) {
-            from.set_regional(id);
-        }
         if from.voting_regions(id).next().is_none() {
             return Err(MoveRefused::OnlyInNewRegions);
         }

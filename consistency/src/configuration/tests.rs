@@ -17,6 +17,7 @@ fn topology(nodes: &[u16]) -> Topology {
         shards: 4,
         mixing: Mixing::StrongOnly,
         ttl: Some(Duration::from_secs(3)),
+        is_regional: false,
     };
     Topology {
         cluster: ClusterId(u64::MAX),

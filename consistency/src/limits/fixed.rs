@@ -33,4 +33,4 @@
 //! | `REPAIR_ROWS_NAMED`, `NAMED_ITEMS_MAX` | They limit only the examples in a report or an error message. |
 //! | `COLLECT_TRIES_MAX`, `ROUNDS_MAX`, `REPAIR_TRIES_MAX`, `TRIES_MAX`, `VALIDATIONS_MAX`, `DOUBTS_MAX`, `DELEGATE_MISSES_MAX`, `OWNER_ATTEMPTS_MAX`, `OWNER_ASKED_MAX` | They count attempts, and not items. |
 //! | `BUCKETS`, `BUCKET_KEYS`, `AVERAGE_KEYS_MAX`, `BUFFERED_ITEMS_MAX`, `UNORDERED_MAX`, `INLINE_KEYS`, `LIST_ITEMS_RESERVED_MAX`, `ENCODED_TYPICALLY`, `TRAILING_BYTES`, `USUAL_FIELD_BYTES`, `SPAN_BYTES`, `PROBED_FRACTION` | They tune data structures and allocations. |
-//! | `HEAD`, `ENTRY_HEAD`, `TAG_AT`, `STAMP_BYTES`, `VERSION_BYTES`, `SYMBOL_BYTES`, `ENTRY_BYTES`, `MARKER_BYTES`, `DENSE_FROM`, `RANK_MAX`, `REGIONAL_MARK`, `STRONG_NUMBER_MAX`, `START_STEP_MAX`, `APART_MAX` | They describe encodings and ranges of numbers, and are not limits on work. |
+//! | `HEAD`, `ENTRY_HEAD`, `TAG_AT`, `STAMP_BYTES`, `VERSION_BYTES`, `SYMBOL_BYTES`, `ENTRY_BYTES`, `MARKER_BYTES`, `DENSE_FROM`, `RANK_MAX`, `STRONG_NUMBER_MAX`, `START_STEP_MAX`, `APART_MAX` | They describe encodings and ranges of numbers, and are not limits on work. |

@@ -128,6 +128,7 @@ mod tests {
             floor: Watermark::default(),
             dedup_sessions: 8,
             rules: Rules::default(),
+            is_regional: false,
         }
     }
 

@@ -100,33 +100,10 @@ pub struct Place {
     /// The number of sessions whose latest request ID the value records. In production, it is
     /// [`DEDUP_SESSIONS_MAX`](crate::limits::DEDUP_SESSIONS_MAX).
     pub dedup_sessions: usize,
+    /// Whether the row belongs to a regional keyspace.
+    pub is_regional: bool,
     /// The protocol rules in force. Tests can break one rule on purpose with a `Mutant`.
     pub rules: Rules,
-}
-
-/// A released struct cannot gain a field, so these leading bits of `dedup_sessions` mark a regional row. No real limit is that high.
-const REGIONAL_MARK: usize = 0xa5 << (usize::BITS - 8);
-
-impl Place {
-    /// Marks the row as belonging to a regional keyspace, if `is_regional` is true.
-    #[must_use]
-    pub fn regional_if(mut self, is_regional: bool) -> Place {
-        if is_regional {
-            self.dedup_sessions |= REGIONAL_MARK;
-        }
-        self
-    }
-
-    fn is_regional(self) -> bool {
-        (self.dedup_sessions ^ REGIONAL_MARK).leading_zeros() >= 8
-    }
-
-    fn sessions_max(self) -> usize {
-        match self.is_regional() {
-            true => self.dedup_sessions ^ REGIONAL_MARK,
-            false => self.dedup_sessions,
-        }
-    }
 }
 
 impl StrongValue {

@@ -63,6 +63,7 @@ fn open() -> Replica {
             shards: 1,
             mixing: Mixing::StrongWins,
             ttl: None,
+            is_regional: false,
         }],
     };
     let config = Config {

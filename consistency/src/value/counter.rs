@@ -185,7 +185,8 @@ impl Counter {
     }
 
     /// Adds the totals of `other` instead of merging them. This is a deliberate bug, which only tests enable.
-    pub fn add_totals(&mut self, other: &Counter) {
+    #[cfg(feature = "mutants")]
+    pub(crate) fn add_totals(&mut self, other: &Counter) {
         let (Totals { up, down }, other) = (&mut self.totals, &other.totals);
         for (mine, theirs) in [(up, &other.up), (down, &other.down)] {
             for (actor, total) in &theirs.dots {

@@ -62,6 +62,7 @@ fn open(disk: &DurableDisk, start: u64, now: Now) -> Replica {
         shards: 1,
         mixing: Mixing::StrongWins,
         ttl: None,
+        is_regional: false,
     };
     let (here, there) = (RegionId(0), RegionId(1));
     let topology = Topology {

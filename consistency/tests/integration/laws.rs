@@ -298,6 +298,7 @@ fn strong_values() -> impl Strategy<Value = StrongValue> {
                 floor: Watermark::default(),
                 dedup_sessions: 3,
                 rules: Rules::default(),
+                is_regional: false,
             };
             let batch = Batch {
                 proposer: place.ballot.origin,

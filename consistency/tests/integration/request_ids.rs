@@ -273,6 +273,7 @@ fn a_strong_write_replaces_a_value_with_the_last_strong_version_and_a_later_time
         floor: Watermark::default(),
         dedup_sessions: 1,
         rules: Rules::default(),
+        is_regional: false,
     };
     let operation = Operation::new(Action::Put("new".into()));
     let batch = Batch {

@@ -40,6 +40,7 @@ fn topology(zones: Zones, replicas: u16, shards: u16) -> Topology {
             shards,
             mixing: Mixing::StrongWins,
             ttl: None,
+            is_regional: false,
         }],
         system: None,
         former: BTreeMap::new(),

@@ -282,6 +282,7 @@ fn config() -> Config {
                 shards: SHARDS,
                 mixing: Mixing::StrongWins,
                 ttl: None,
+                is_regional: false,
             }],
         }),
         rules: Rules::default(),

@@ -495,8 +495,7 @@ fn voting_regions(names: &Names, id: KeyspaceId) -> Vec<String> {
     // Until rebalancing reaches its last stage, the voters of the previous topology are still needed, so report those voters.
     let under_way = names.under_way().filter(|it| it.stage < Stage::Moved);
     let topology = under_way.map_or(names.topology(), |it| &it.from);
-    let has_read_only =
-        !topology.is_regional(id) && topology.read_only.iter().any(|(it, _)| *it == id);
+    let has_read_only = topology.read_only.iter().any(|(it, _)| *it == id);
     let voting = topology.voting_regions(id).filter(|_| has_read_only);
     voting.map(|it| names.region_name(it).to_owned()).collect()
 }

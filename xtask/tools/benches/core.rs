@@ -112,6 +112,7 @@ impl Cluster {
                 shards: 1,
                 mixing: Mixing::StrongWins,
                 ttl: None,
+                is_regional: false,
             }],
         });
         let now = Now {

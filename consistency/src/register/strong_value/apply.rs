@@ -215,7 +215,7 @@ impl StrongValue {
     pub(super) fn next_version(&self, index: u16, place: Place) -> u32 {
         let rules = place.rules;
         // Only timestamps order the writes of different regions.
-        if place.is_regional() {
+        if place.is_regional {
             return self.latest_version();
         }
         // Each operation of a batch takes its own version, because operations with the same version could overwrite each other. They share
@@ -377,7 +377,7 @@ impl StrongValue {
                 self.evict(evicted, place.rules);
             }
         }
-        while self.dedup.len() > place.sessions_max() {
+        while self.dedup.len() > place.dedup_sessions {
             let oldest = self.dedup.iter().min_by_key(|it| (it.hlc, it.id.session));
             let Some(evicted) = oldest.map(|it| it.id) else {
                 return;

@@ -19,7 +19,7 @@ impl StrongValue {
 
     /// The timestamp of the next write to a register. A regional write does not raise the version either.
     pub(super) fn register_time(&self, place: Place) -> Hlc {
-        let is_regional = place.is_regional() && !place.rules.broken(Mutant::RegionalKeepsClock);
+        let is_regional = place.is_regional && !place.rules.broken(Mutant::RegionalKeepsClock);
         let regional = self.state.as_ref().filter(|_| is_regional);
         match regional.or(self.at_last_version()) {
             Some(State::Register(it)) => place.hlc.max(Hlc(it.marker.hlc.0.saturating_add(1))),

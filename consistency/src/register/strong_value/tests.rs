@@ -33,6 +33,7 @@ fn place(n: u64, value_type: ValueType) -> Place {
         value_type,
         floor: Watermark::default(),
         dedup_sessions: 2,
+        is_regional: false,
         rules: Rules::default(),
     }
 }

@@ -577,9 +577,9 @@ impl Replica {
             value_type: value_type.unwrap_or(ValueType::Register),
             floor: self.watermark_of(row.shard()),
             dedup_sessions: self.batches.caps.strong_sessions,
+            is_regional: self.is_regional(row.shard()),
             rules: self.rules,
         }
-        .regional_if(self.is_regional(row.shard()))
     }
 
     /// Counts an acceptance of this coordinator's proposal.

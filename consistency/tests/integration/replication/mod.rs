@@ -86,6 +86,7 @@ fn topology(nodes: u16, replicas: u16, shards: u16) -> Topology {
             shards,
             mixing: Mixing::StrongWins,
             ttl: None,
+            is_regional: false,
         }],
     }
 }

@@ -170,6 +170,7 @@ pub(crate) fn topology(regions: u8, nodes_per_region: u16) -> Topology {
         shards: 1,
         mixing,
         ttl: None,
+        is_regional: false,
     };
     let leases = Keyspace {
         ttl: Some(Duration::from_secs(30)),

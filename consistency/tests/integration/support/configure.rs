@@ -77,10 +77,9 @@ pub(crate) fn run(cluster: &mut Cluster, size: ClusterSize, words: &Words<'_>) -
                 former: BTreeMap::new(),
                 ..topology
             };
-            let keyspaces = (0..topology.keyspaces.len() as u16).map(KeyspaceId);
-            keyspaces
-                .filter(|it| cluster.topology.is_regional(*it))
-                .for_each(|it| topology.set_regional(it));
+            for (id, keyspace) in (0..).map(KeyspaceId).zip(&mut topology.keyspaces) {
+                keyspace.is_regional = cluster.topology.is_regional(id);
+            }
             if let Some(count) = words.named("shards") {
                 let count = count.parse().expect("a number");
                 let keyspaces = topology.keyspaces.iter_mut();
@@ -205,9 +204,6 @@ fn placed(before: &Topology, size: ClusterSize, nodes: &str, words: &Words<'_>) 
     next.read_only = read_only
         .flat_map(|region| keyspaces.clone().take(affected).map(move |id| (id, region)))
         .collect();
-    keyspaces
-        .filter(|it| before.is_regional(*it))
-        .for_each(|it| next.set_regional(it));
     if let Some(zones) = words.named("zones") {
         let node = |word: &str| words::node(word, size.per_region);
         let zone = |nodes: &str| nodes.split('+').map(node).collect::<Vec<_>>();

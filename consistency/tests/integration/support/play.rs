@@ -354,15 +354,9 @@ impl Play {
             if let Some(count) = number("keyspaces") {
                 topology.keyspaces.truncate(count as usize);
             }
-            for (id, keyspace) in (0..)
-                .map(hansa_consistency::key::KeyspaceId)
-                .zip(topology.keyspaces.clone())
-            {
-                if keyspace.value_type == ValueType::Register
-                    && words.named("quorum") == Some("region")
-                {
-                    topology.set_regional(id);
-                }
+            for keyspace in &mut topology.keyspaces {
+                keyspace.is_regional = keyspace.value_type == ValueType::Register
+                    && words.named("quorum") == Some("region");
             }
             self.cluster = Cluster::keeping(retention, self.rules, topology);
         }

@@ -286,9 +286,9 @@ impl World {
             // The model does not collect tombstones. The simulator tests that.
             floor: Watermark::default(),
             dedup_sessions: self.shape.dedup_sessions,
+            is_regional: self.shape.is_regional,
             rules: self.rules,
         }
-        .regional_if(self.shape.is_regional)
     }
 
     /// Applies the group to the state that a quorum reported, and requests acceptance and a promise for the next

@@ -93,6 +93,7 @@ fn earlier_request_of_an_evicted_session_stays_unknown() {
             value_type: ValueType::Counter,
             floor: hansa_consistency::register::Watermark::default(),
             dedup_sessions: 1,
+            is_regional: false,
             rules: Rules::default(),
         };
         let batch = Batch {

@@ -139,11 +139,6 @@ impl Names {
         for (region, zones) in regions {
             topology.set_zones(region, zones.into_values());
         }
-        for (id, it) in (0..).map(KeyspaceId).zip(&stored.topology.keyspaces) {
-            if stored.regional.contains(&it.name) {
-                topology.set_regional(id);
-            }
-        }
         Ok(Names {
             decided: described.clone(),
             described: described.clone(),
@@ -605,6 +600,7 @@ fn system(first: &Keyspace) -> Keyspace {
         shards: 1,
         mixing: Mixing::StrongOnly,
         ttl: None,
+        is_regional: false,
         ..first.clone()
     }
 }
@@ -630,7 +626,7 @@ fn keyspace_policies(
         .zip((0..).map(KeyspaceId))
         .collect();
     let policies = (stored.topology.keyspaces.iter())
-        .map(|it| policy(&stored_ids, regions, &stored.protections, it))
+        .map(|it| policy(&stored_ids, regions, stored, it))
         .collect::<Option<Vec<_>>>()
         .ok_or_else(|| {
             Problem::new(
@@ -645,9 +641,10 @@ fn keyspace_policies(
 fn policy(
     ids: &BTreeMap<&str, KeyspaceId>,
     regions: &[String],
-    protections: &Protections,
+    stored: &TopologySpec,
     keyspace: &super::KeyspaceSettings,
 ) -> Option<(Keyspace, KeyspaceNames)> {
+    let protections = &stored.protections;
     let number = |name: &String| {
         let at = regions.iter().position(|it| it == name)?;
         Some(RegionId(at as u8))
@@ -664,6 +661,7 @@ fn policy(
             Some(word) => Some(ttl_from(word)?),
             None => None,
         },
+        is_regional: stored.regional.contains(&keyspace.name),
     };
     let own = protections.get(&keyspace.name).cloned().unwrap_or_default();
     let id_of = |name: &str| ids.get(name).copied();

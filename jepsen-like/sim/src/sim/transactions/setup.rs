@@ -322,8 +322,6 @@ impl Settings {
         } else if self.forwards {
             second.regions.pop();
         }
-        if self.is_regional {
-            topology.set_regional(super::regional::KEYSPACE);
-        }
+        second.is_regional = self.is_regional;
     }
 }

@@ -39,6 +39,7 @@ fn topology(regions: &[u8]) -> Arc<Topology> {
             shards: 1,
             mixing: Mixing::StrongWins,
             ttl: None,
+            is_regional: false,
         }],
     })
 }

@@ -39,6 +39,7 @@ pub(super) fn topology(profile: &Profile, shards: u16) -> Topology {
         shards,
         mixing: Mixing::StrongWins,
         ttl: None,
+        is_regional: false,
     };
     // Add the further keyspaces only if the workload uses them, so that adding a data type does not change the runs of existing
     // seeds.
