@@ -336,7 +336,7 @@ impl Play {
                 deleted: words
                     .named("deleted")
                     .map_or(usual.deleted, words::duration),
-                heartbeat_logs: number("stated").map_or(usual.heartbeat_logs, |it| it as usize),
+                heartbeat_logs: usual.heartbeat_logs,
                 history: words
                     .named("history")
                     .map_or(usual.history, words::duration),
