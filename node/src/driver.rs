@@ -158,7 +158,7 @@ pub(crate) use self::budget::{
     Awaited, Behind, Budget, BudgetPart, Charge, GroupMemory, Holder, ReadAhead, RemotePlace,
     RemotePlaces, RequestMemory, StallWatch, Transfer, Transfers,
 };
-pub use self::caller::Caller;
+pub(crate) use self::caller::Caller;
 pub(crate) use self::caller::Shares;
 pub(crate) use self::clock::now;
 pub(crate) use self::tips::{ChangeSource, Demand, NewestTip, Tip};
@@ -659,12 +659,7 @@ impl DriverHandle {
         lock(&self.progress.gaps).clone()
     }
 
-    /// Waits for a status that this handle has not seen yet, or until the driver ends.
-    pub(crate) async fn status_changed(&mut self) {
-        self.next_status().await;
-    }
-
-    /// Like [`Self::status_changed`], but returns `false` if the driver has ended.
+    /// Waits for a status that this handle has not seen yet. Returns `false` if the driver has ended.
     pub(crate) async fn next_status(&mut self) -> bool {
         self.status.changed().await.is_ok()
     }

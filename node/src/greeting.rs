@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 
-use hansa_consistency::capability::Capability;
 use hansa_consistency::codec::Encode;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::replica::Opened;
@@ -139,11 +138,6 @@ impl Greeting {
     /// The format that this node reports to its peers, which adopt it. Without an agreement, it is a format that no peer adopts.
     pub(crate) fn announced_format(&self) -> u8 {
         self.agreed_format().unwrap_or(FIRST)
-    }
-
-    /// Whether this node writes a format that allows the capability. A true result is permanent.
-    pub(crate) fn allows(&self, capability: Capability) -> bool {
-        capability.is_in(self.written_format())
     }
 
     /// Applies a change, and switches the node if it results in a newer format.

@@ -62,9 +62,9 @@ use crate::settings::Names;
 /// A peer's message is invalid. No part of it was applied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("invalid peer message: missing or malformed {what}")]
-pub struct WireError {
+pub(crate) struct WireError {
     /// The field that is missing or malformed.
-    pub what: &'static str,
+    pub(crate) what: &'static str,
 }
 
 /// The validated options of a request.

@@ -11,14 +11,14 @@ tokio::task_local! {
 /// The source of a request. This is the user if the access rules identify one, and otherwise the client connection. The node's own
 /// requests use `Caller::NODE`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Caller(u64);
+pub(crate) struct Caller(u64);
 
 impl Caller {
     /// The node itself, and any request that does not come from an identified connection.
-    pub const NODE: Caller = Caller(0);
+    pub(crate) const NODE: Caller = Caller(0);
 
     /// Creates a new, unique caller.
-    pub fn fresh() -> Caller {
+    pub(crate) fn fresh() -> Caller {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Caller(LAST.fetch_add(1, Ordering::Relaxed) + 1)
     }

@@ -402,7 +402,7 @@ async fn is_waiting<T>(future: &mut (impl Future<Output = T> + Unpin)) -> bool {
 async fn until(driver: &DriverHandle, what: impl Fn(&DriverHandle) -> bool) {
     let mut watching = driver.clone();
     while !what(driver) {
-        watching.status_changed().await;
+        watching.next_status().await;
     }
 }
 

@@ -88,7 +88,7 @@ async fn idle_node_with_a_peer_link_keeps_syncing_its_disk() {
     let durable = async {
         while node.service.metrics.groups() < 4 {
             assert!(node.service.disk_answers());
-            driver.status_changed().await;
+            driver.next_status().await;
         }
     };
     tokio::time::timeout(4 * crate::limits::DISK_SILENT_MAX, durable)
