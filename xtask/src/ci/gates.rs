@@ -678,8 +678,8 @@ fn simulate(root: &Path, scope: Scope) -> anyhow::Result<bool> {
     };
     // A few seeds never combine rebalancing with readers. This seed is short, and its feeds pass a late writer and then wait for it again.
     let moving = ["sim", "--shape", "moving", "--readers", "--seed", "1007"];
-    // Six seeds of these focuses must reach their rare cases. The seeds are fixed, so only a change of behavior can change the counts.
-    let strong = |focus| ["sim", "--focus", focus, "--seed", "5", "--seeds", "6"];
+    // Twelve seeds of these focuses must reach their rare cases. The seeds are fixed, so only a change of behavior can change the counts.
+    let strong = |focus| ["sim", "--focus", focus, "--seed", "5", "--seeds", "12"];
     Ok(succeeds(harness(root).args(seeds))?
         && succeeds(harness(root).args(strong("queues")))?
         && succeeds(harness(root).args(strong("ties")))?

@@ -197,6 +197,14 @@ fn setting_for(mutant: Mutant) -> fn(&mut Profile) {
             profile.restart_us = 300_000;
             profile.mix = MOSTLY_EVENTUAL;
         },
+        // The copy of a forwarded batch must arrive after its row was deleted and collected.
+        Mutant::LateBatchProposed => |profile| {
+            Shape::Contended.bend(profile);
+            profile.retention.deleted = Duration::from_millis(1);
+            profile.recipe = Workload::Register.recipe();
+            (profile.recipe.deletes, profile.recipe.rotate_after) = (29, 30);
+            (profile.recipe.identified, profile.stragglers) = (Some(0), 500);
+        },
         // The node must overwrite the lost end of its log before the peers that have it reply.
         Mutant::DescendingScanAscends | Mutant::DescendingPageSkipsRow => {
             |profile| profile.recipe = Workload::Scan.recipe()
@@ -370,9 +378,13 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::FullDiskAcceptsForwards
         | Mutant::StableWaitsForSealed => Some(Focus::Sequences),
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
-        Mutant::WriteIgnoresIntent | Mutant::CheckDoesNotLock | Mutant::VersionNotReserved => {
-            Some(Focus::Transactions)
-        }
+        Mutant::WriteIgnoresIntent
+        | Mutant::ReadIgnoresIntent
+        | Mutant::ChangedRowPassesCheck
+        | Mutant::CheckDoesNotLock
+        | Mutant::VersionNotReserved
+        | Mutant::SupersededIntentDropped
+        | Mutant::WriteBehindIntentLogged => Some(Focus::Queues),
         Mutant::RegionalKeepsClock | Mutant::RegionalIgnoresAckRegions => Some(Focus::Regional),
         Mutant::StrongScanQuorumOne
         | Mutant::StrongScanListsOwnRows

@@ -27,7 +27,7 @@ use super::rare::Case;
 use super::world::{Scheduled, World};
 
 /// The share of the definite replies after which a copy is sent, in permille.
-const COPIED_PERMILLE: u64 = 300;
+const COPIED_PERMILLE: u64 = 500;
 /// The delay of a copy is below 2 to the power of a number in this range, in microseconds.
 const DELAY_BITS: (u64, u64) = (14, 21);
 

@@ -20,7 +20,7 @@ use super::options::Coverage;
 use super::world::World;
 
 /// The minimums hold for this number of consecutive seeds, which includes every kind of run of a focus.
-const JUDGED_RUNS: u64 = 6;
+const JUDGED_RUNS: u64 = 12;
 /// The minimum number of requests with each pair of options, in runs with queues.
 const PAIRS_MIN: u64 = 1;
 
@@ -388,6 +388,6 @@ mod tests {
         }
         let shortfalls = totals.shortfalls();
         assert_eq!(shortfalls.len(), QUEUE_CASES.len() + 1, "{shortfalls:?}");
-        assert_eq!(shortfalls[1], "6 runs of Queues had only 0 full batches");
+        assert_eq!(shortfalls[1], "12 runs of Queues had only 0 full batches");
     }
 }

@@ -49,8 +49,10 @@ pub(super) fn setup(mut profile: Profile) -> Setup {
         session: 150,
     };
     profile.recipe.identified = Some(900);
+    // Two timestamps can be tied only on the same key.
+    profile.recipe.keys = 1;
     // The checkers can search only a few unknown outcomes per key.
-    profile.recipe.rotate_after = profile.recipe.rotate_after.min(60);
+    profile.recipe.rotate_after = profile.recipe.rotate_after.min(40);
     let mut setup = Setup {
         has_copies: true,
         ..Setup::from(profile)

@@ -60,8 +60,8 @@ pub(in crate::sim) const SHAPES: [Shape; 7] = [
 const ROWS_US: u64 = 2_500_000;
 /// The number of calls after which the outcome of a request stays unknown.
 const CALLS_MAX: u32 = 3;
-/// The deadline of a transaction's call.
-const CALL_DEADLINE: Duration = Duration::from_millis(2_800);
+/// The deadline of a transaction's call, which is the default of the SDKs, in microseconds.
+const CALL_DEADLINE_US: u64 = 5_000_000;
 /// The longest pause of a client after a strong result, and after any other result, in microseconds. Errors and weak requests take no time.
 const THINK_US: (u64, u64) = (20_000, 300_000);
 /// A queue is long if every region has this many open requests for its row.
@@ -86,8 +86,8 @@ pub(super) struct Settings {
     mix: Mix,
     /// Whether the clients write only a few different values.
     has_equal_values: bool,
-    /// Whether the run has no faults besides those of messages, and no short deadlines. It then has almost no unknown outcomes, which could
-    /// excuse a wrong result.
+    /// Whether the run has no faults besides those of messages, and retries every strong write with a short deadline. It then has almost no
+    /// unknown outcomes, which could excuse a wrong result.
     is_calm: bool,
 }
 
@@ -115,18 +115,16 @@ pub(in crate::sim) fn setup(profile: Profile, seed: u64, random: &mut Random) ->
             caps.group_operations = random.between(2, 4) as usize;
             2 * LONG_QUEUE
         }
-        Mix::Transactions | Mix::AllLevels => 8,
+        // With fewer clients, more transactions commit, and each version lasts longer.
+        Mix::Transactions | Mix::AllLevels => [4, 8][(seed / 6 % 2) as usize],
     };
     let clients = per_region * usize::from(profile.regions);
-    if random.chance(250) {
-        caps.strong_sessions = clients;
+    if seed % 5 == 4 {
+        // A row then evicts some IDs before their copies arrive.
+        caps.strong_sessions = clients / 2;
     }
     if profile.move_us == 0 {
-        profile.load_us = if queues.mix == Mix::Plain {
-            2 * ROWS_US
-        } else {
-            4 * ROWS_US
-        };
+        profile.load_us = ROWS_US * if queues.mix == Mix::Plain { 3 } else { 6 };
     }
     if let Some(settings) = &mut setup.transactions {
         (settings.queues, settings.clients) = (Some(queues), clients);
@@ -306,6 +304,10 @@ impl Queues {
             request: number,
             number: request.calls,
         };
+        let longest_us = match request.body {
+            Body::Plain(..) => PATIENCE_US,
+            Body::Transaction(..) => CALL_DEADLINE_US + LINK_BROKEN_US,
+        };
         match &request.body {
             Body::Plain(_, plain) => {
                 let mut plain = Request::clone(plain);
@@ -324,7 +326,7 @@ impl Queues {
         // The retry of an impatient client competes with its earlier call.
         let patience_us = match is_down || (may_hurry && self.random.chance(30)) {
             true => CLIENT_US + self.random.below(2 * LINK_BROKEN_US),
-            false => PATIENCE_US,
+            false => longest_us,
         };
         world.schedule(patience_us, Scheduled::Client(ClientEvent::Timeout(id)));
     }
@@ -340,7 +342,10 @@ impl Queues {
         let Body::Transaction(items, request_id, context) = &self.requests[id.request].body else {
             return;
         };
-        let mut call = Call::new(items.iter().map(Item::target).collect(), CALL_DEADLINE);
+        let mut call = Call::new(
+            items.iter().map(Item::target).collect(),
+            Duration::from_micros(CALL_DEADLINE_US),
+        );
         (call.request_id, call.may_be_retry) = (Some(*request_id), is_marked);
         (call.context, call.digests) = (context.clone(), Item::sum_of_digests(items));
         call.needs_etags = id.request.is_multiple_of(2);

@@ -324,8 +324,7 @@ impl Queues {
         // A first call that fails its condition leaves no record, so a copy would be evaluated again.
         if writes
             && (result.is_ok() || call.number > 1)
-            && let Some(delay_us) =
-                copy_delay_us(&mut self.random).or_else(|| copy_delay_us(&mut self.random))
+            && let Some(delay_us) = copy_delay_us(&mut self.random)
         {
             let copy = CallId {
                 number: call.number + 1,

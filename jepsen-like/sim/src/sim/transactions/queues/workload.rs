@@ -42,7 +42,7 @@ impl Queues {
         let weak_permille = if client % 5 < 2 { 950 } else { 150 };
         let (command, level) = if mix == Mix::AllLevels && self.random.chance(weak_permille) {
             self.weak_command(world, row.clone())
-        } else if mix != Mix::Plain && self.random.chance(200) {
+        } else if mix != Mix::Plain && self.random.chance(350) {
             let rows = [row, other]
                 .into_iter()
                 .take(self.random.between(1, 2) as usize);
@@ -58,8 +58,6 @@ impl Queues {
             ttl: matches!(command, Command::Touch(_)).then(|| Duration::from_millis(ttl_ms)),
             ..Request::new(command, level, Duration::ZERO)
         };
-        // A weak request usually ends within a short deadline, so it causes no unknown outcome.
-        let is_patient = self.settings.is_calm && level == Level::Strong;
         let chances = Chances {
             request_id: 750,
             ack_regions: 300,
@@ -67,14 +65,18 @@ impl Queues {
             ttl_ms: (ttl_ms, ttl_ms),
             keeps_ttl: 400,
             staleness: 500,
-            deadline: if is_patient { 0 } else { 250 },
+            deadline: 250,
         };
-        let request = decorate(
+        let mut request = decorate(
             request,
             chances,
             &mut self.clients[client].sdk,
             world.now_us,
         );
+        let is_unprotected = request.request_id.is_none() && !request.command.is_read();
+        if self.settings.is_calm && level == Level::Strong && is_unprotected {
+            request.deadline = Duration::ZERO;
+        }
         Body::Plain(row, Box::new(request))
     }
 
