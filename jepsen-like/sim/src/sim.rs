@@ -164,12 +164,15 @@ pub struct Run {
 /// The results of a run's additional clients and checks. All are empty after a panic.
 #[derive(Debug, Default)]
 pub struct Reports {
+    /// `None` if the run has no transactions.
     pub transactions: Option<transactions::Report>,
+    /// `None` if the run has no indexes.
     pub indexes: Option<indexes::Counts>,
     /// The number of comparisons of each summary.
     pub summaries: BTreeMap<&'static str, u64>,
     /// The comparisons of tokens and receipts. Runs with the reference model do not return them.
     pub replies: replies::Counts,
+    /// The combinations of options that the requests had.
     pub coverage: options::Coverage,
     rare: rare::Counts,
     /// The causes of the expected stalls that have occurred.

@@ -11,7 +11,9 @@ const LOWERED_PERMILLE: u64 = 500;
 
 /// One adjustable cap.
 pub struct Cap {
+    /// The cap's name in messages.
     pub name: &'static str,
+    /// Selects the field of the cap.
     pub value: fn(&mut BatchSizes) -> &mut usize,
     /// The values that a run chooses from, lowest first.
     pub small: &'static [usize],

@@ -74,7 +74,9 @@ pub enum Focus {
 /// Everything that determines a run besides its seed and its rules.
 #[derive(Clone, Debug)]
 pub struct Setup {
+    /// The cluster, the load and the faults.
     pub profile: Profile,
+    /// The number of shards, and the limits of batches and queues.
     pub sizes: Sizes,
     /// Whether nodes crash in the middle of background work.
     pub(super) interrupts: bool,

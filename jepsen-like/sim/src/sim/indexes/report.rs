@@ -13,6 +13,7 @@ const JUDGED_FROM_RUNS: u64 = 20;
 
 /// An event that is counted. `EVENTS` describes each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[allow(missing_docs, reason = "`EVENTS` describes each variant")]
 pub enum Count {
     Run,
     Finished,
@@ -87,10 +88,12 @@ impl Counts {
         }
     }
 
+    /// Returns one count.
     pub fn get(&self, event: Count) -> u64 {
         self.0.get(&event).copied().unwrap_or(0)
     }
 
+    /// Adds the counts of other runs.
     pub fn merge(&mut self, other: &Counts) {
         for (event, count) in &other.0 {
             *self.0.entry(*event).or_default() += count;

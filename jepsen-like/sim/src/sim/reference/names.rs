@@ -37,12 +37,19 @@ const FIELD_KINDS: [Kind; 6] = [
 /// The rules that apply to a row. Fields with the same name are listed in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
+    /// A counter, or a counter field of a map.
     Counter,
+    /// A flag field of a map.
     Flag,
+    /// A register, or a register field of a map.
     Register,
+    /// An element of a set.
     Element,
+    /// A multi-value register.
     Siblings,
+    /// A counter that never goes below zero.
     Quota,
+    /// An estimate of the number of distinct items.
     Distinct,
 }
 

@@ -138,10 +138,12 @@ pub struct Scene {
     pub before: BTreeMap<NodeId, Rows>,
     /// The rows of the last entries of the departed node.
     last_writes: BTreeSet<Bytes>,
+    /// The merge of those rows, which every replica must reach.
     pub merged: BTreeMap<Bytes, State>,
 }
 
 impl Scene {
+    /// Makes the replicas of a converged world differ in many rows.
     pub fn create(world: &mut World, versions: &Versions, random: &mut Random) -> Scene {
         let mut replicas: Vec<NodeId> = world.nodes.keys().copied().collect();
         let current = rows_at(world, replicas[0]);

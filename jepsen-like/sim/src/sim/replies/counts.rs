@@ -8,6 +8,7 @@ const WRITES: &str = "logged_writes";
 
 /// A kind of comparison.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[allow(missing_docs, reason = "`Count::rule` names the rule of each variant")]
 pub enum Count {
     RequestToken,
     ForwardedToken,
@@ -62,10 +63,12 @@ impl Counts {
         *self.0.entry(kind).or_default() += 1;
     }
 
+    /// Returns one count.
     pub fn get(&self, kind: Count) -> u64 {
         self.0.get(&kind).copied().unwrap_or(0)
     }
 
+    /// Adds the counts of other runs.
     pub fn merge(&mut self, other: &Counts) {
         for (kind, count) in &other.0 {
             *self.0.entry(*kind).or_default() += count;

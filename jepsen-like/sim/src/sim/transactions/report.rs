@@ -15,12 +15,15 @@ const JUDGED_FROM_EVENTS: u64 = 2;
 /// The transactions of one run.
 #[derive(Debug)]
 pub struct Report {
+    /// The transactions, as the checkers read them.
     pub history: History,
+    /// The counted events.
     pub counts: Counts,
 }
 
 /// An event that is counted. `EVENTS`, `UNIQUE_EVENTS` and `CREATION_EVENTS` describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[allow(missing_docs, reason = "the tables of events describe each variant")]
 pub enum Count {
     Run,
     Finished,
@@ -154,10 +157,12 @@ impl Counts {
         *self.0.entry(event).or_default() += 1;
     }
 
+    /// Returns one count.
     pub fn get(&self, event: Count) -> u64 {
         self.0.get(&event).copied().unwrap_or(0)
     }
 
+    /// Adds the counts of other runs.
     pub fn merge(&mut self, other: &Counts) {
         for (event, count) in &other.0 {
             *self.0.entry(*event).or_default() += count;
