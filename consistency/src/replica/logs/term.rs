@@ -230,6 +230,16 @@ impl Replica {
         true
     }
 
+    /// Whether the roster lets this node log a neighbour's entries of a term. If so, records the term of the log.
+    fn accepts_by_roster(&mut self, shard: ShardId, origin: Origin, term: u64) -> bool {
+        let kept = self.neighbours_of(shard);
+        let takes = kept.is_some_and(|it| it.acceptor.takes(origin.node, term, &it.known));
+        if let Some(held) = self.shards.get_mut(&shard).filter(|_| takes && term > 0) {
+            held.logs.entry(origin).or_default().term = term;
+        }
+        takes
+    }
+
     /// Rejects a ballot for a writer's logs, and reports the ballots that are promised in these shards.
     pub(crate) fn refuse_seal(
         &mut self,

@@ -191,21 +191,6 @@ impl Replica {
         (open && !kept.acceptor.refuses(self.me.node, term)).then_some(term)
     }
 
-    /// Whether the roster lets this node log a neighbour's entries of a term. If so, records the term of the log.
-    pub(crate) fn accepts_by_roster(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        term: Version,
-    ) -> bool {
-        let kept = self.neighbours_of(shard);
-        let takes = kept.is_some_and(|it| it.acceptor.takes(origin.node, term, &it.known));
-        if let Some(held) = self.shards.get_mut(&shard).filter(|_| takes && term > 0) {
-            held.logs.entry(origin).or_default().term = term;
-        }
-        takes
-    }
-
     /// Whether this node has promised to reject the entries of a log.
     pub(crate) fn is_fenced(&self, shard: ShardId, origin: Origin) -> bool {
         let log = self.shards.get(&shard).and_then(|it| it.logs.get(&origin));
