@@ -34,7 +34,7 @@ const LEVELS: [Level; 3] = [Level::Eventual, Level::Session, Level::Strong];
 
 /// The default levels that operators have set.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Chosen {
+pub(crate) struct Chosen {
     format: u32,
     /// Increases with every change. 0 before the first change.
     pub version: u64,
@@ -57,7 +57,7 @@ impl Chosen {
     ///
     /// # Errors
     /// A description of the problem if the JSON is invalid or has an unsupported format.
-    pub fn from_bytes(bytes: &[u8]) -> Result<Chosen, String> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Chosen, String> {
         let chosen: Chosen = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         match chosen.format {
             FORMAT => Ok(chosen),
@@ -69,19 +69,19 @@ impl Chosen {
     }
 
     /// Encodes the levels for storage.
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         // Serializing strings and numbers to JSON cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
     /// The level that was set for a keyspace, if any.
-    pub fn level(&self, keyspace: &str) -> Option<Level> {
+    pub(crate) fn level(&self, keyspace: &str) -> Option<Level> {
         self.levels.get(keyspace).and_then(|word| level_from(word))
     }
 
     /// Returns the next version, with a new level for one keyspace. `None` restores the level from the topology file.
     #[must_use]
-    pub fn with(&self, keyspace: &str, level: Option<Level>) -> Chosen {
+    pub(crate) fn with(&self, keyspace: &str, level: Option<Level>) -> Chosen {
         let mut next = self.clone();
         next.version += 1;
         match level {
@@ -115,7 +115,7 @@ struct KeyspaceLevel {
 }
 
 /// The default levels that this node currently applies. Every request reads them.
-pub struct DefaultLevels {
+pub(crate) struct DefaultLevels {
     path: PathBuf,
     /// Indexed by keyspace number, with an entry for every possible keyspace.
     current: Vec<KeyspaceLevel>,
@@ -133,7 +133,7 @@ struct StoredLevels {
 impl DefaultLevels {
     /// Loads the levels from the file at `path`, and uses the topology's levels for the rest. An unusable file is ignored, because the
     /// other nodes have its contents.
-    pub fn open(names: Arc<Names>, path: PathBuf, clock: impl Fn() -> Hlc) -> DefaultLevels {
+    pub(crate) fn open(names: Arc<Names>, path: PathBuf, clock: impl Fn() -> Hlc) -> DefaultLevels {
         let chosen = match fs::read(&path) {
             Ok(bytes) => Chosen::from_bytes(&bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Chosen::default()),
@@ -177,25 +177,25 @@ impl DefaultLevels {
     }
 
     /// A keyspace's level.
-    pub fn of(&self, keyspace: KeyspaceId) -> Level {
+    pub(crate) fn of(&self, keyspace: KeyspaceId) -> Level {
         let current = self.current.get(usize::from(keyspace.0));
         let level = current.map_or(0, |it| it.level.load(Ordering::Acquire));
         LEVELS[usize::from(level)]
     }
 
     /// The time since which this node has continuously applied the keyspace's current level. Not earlier than the latest startup.
-    pub fn since(&self, keyspace: KeyspaceId) -> Hlc {
+    pub(crate) fn since(&self, keyspace: KeyspaceId) -> Hlc {
         let current = self.current.get(usize::from(keyspace.0));
         Hlc(current.map_or(u64::MAX, |it| it.since.load(Ordering::Relaxed)))
     }
 
     /// The version of the levels that operators have set.
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Relaxed)
     }
 
     /// The levels that operators have set, as far as this node knows. May wait for the disk.
-    pub fn chosen(&self) -> Chosen {
+    pub(crate) fn chosen(&self) -> Chosen {
         self.kept().chosen.clone()
     }
 
@@ -203,7 +203,7 @@ impl DefaultLevels {
     ///
     /// # Errors
     /// Any error from writing the file. The levels still apply, and the next call retries the write.
-    pub fn take(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) -> io::Result<()> {
+    pub(crate) fn take(&self, chosen: &Chosen, clock: impl Fn() -> Hlc) -> io::Result<()> {
         let mut kept = self.kept();
         if chosen.version >= kept.chosen.version && *chosen != kept.chosen {
             (kept.chosen, kept.is_on_disk) = (chosen.clone(), false);

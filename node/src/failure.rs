@@ -781,7 +781,7 @@ pub(crate) fn broken_stream(message: impl Into<String>) -> Failure {
 
 /// Converts the status of a request that the transport could not decode, and that therefore was not started. Returns `None` for any
 /// other status, which usually means a broken connection.
-pub fn unreadable(status: &Status) -> Option<Failure> {
+pub(crate) fn unreadable(status: &Status) -> Option<Failure> {
     if !status.details().is_empty() {
         return None;
     }

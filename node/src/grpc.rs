@@ -1,7 +1,7 @@
 //! The gRPC transport: tonic services that pass each call to the node's `Service`.
 //!
 //! A node serves gRPC on two ports. `client_routes` builds the services for clients and operators, and
-//! [`peer_routes`] builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
+//! `peer_routes` builds the service for other nodes, which `peers/inbound.rs` implements. Behavior that must be the
 //! same over HTTP belongs in `service/`, not here.
 //!
 //! Every call of `hansa.v1` on the client port is authorized. `Kv` calls are checked in `service/request/serve.rs`,
@@ -23,7 +23,7 @@
 pub mod admin;
 mod cluster;
 mod gate;
-pub mod health;
+pub(crate) mod health;
 mod intake;
 mod kv;
 mod pipe;

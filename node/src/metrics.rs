@@ -53,7 +53,7 @@ use crate::lock::lock;
 use crate::settings::{LiveNames, Names};
 
 pub(crate) use self::http::pages;
-pub use self::http::{Health, serve};
+pub(crate) use self::http::{Health, serve};
 use self::indexes::IndexMetrics;
 pub(crate) use self::indexes::UniqueFigures;
 use self::keyspaces::KeyspaceSeries;
@@ -195,7 +195,7 @@ pub const METRICS: &[Described] = &[
 
 /// The direction of a peer message, or the reason why it was dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum Direction {
+pub(crate) enum Direction {
     /// Written to a link.
     Sent,
     /// Read from a link.
@@ -208,7 +208,7 @@ pub enum Direction {
 
 impl Direction {
     /// The label's value.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Direction::Sent => "sent",
             Direction::Received => "received",
@@ -307,7 +307,7 @@ impl DiskWaitTimer {
 
 /// The counters for the messages to or from one peer. They are cached, because looking them up by label costs more than all other work on
 /// a small message.
-pub struct Traffic {
+pub(crate) struct Traffic {
     bytes: Counter,
     messages: Family<PeerLabels, Counter>,
     /// The counters for the few kinds of messages seen so far.
@@ -319,7 +319,7 @@ pub struct Traffic {
 
 impl Traffic {
     /// Counts a message of this kind. `bytes` is its encoded length.
-    pub fn count(&mut self, kind: &'static str, bytes: usize) {
+    pub(crate) fn count(&mut self, kind: &'static str, bytes: usize) {
         self.bytes.inc_by(bytes as u64);
         if let Some((_, seen)) = self.kinds.iter().find(|(of, _)| *of == kind) {
             seen.inc();
@@ -335,7 +335,7 @@ impl Traffic {
 }
 
 /// One node's metrics. Every method is cheap and never blocks for long.
-pub struct Metrics {
+pub(crate) struct Metrics {
     registry: Registry,
     pub(crate) security: SecurityMetrics,
     pub(crate) sites: SiteMetrics,
@@ -604,12 +604,12 @@ impl Metrics {
     }
 
     /// Records that a client's request stream (`Kv.Pipe`) was opened (`by` is 1) or closed (`by` is -1).
-    pub fn pipes(&self, by: i64) {
+    pub(crate) fn pipes(&self, by: i64) {
         self.pipes.inc_by(by);
     }
 
     /// Records that a connection of a listener was accepted (`by` is 1) or closed (`by` is -1).
-    pub fn connections(&self, listener: &'static str, by: i64) {
+    pub(crate) fn connections(&self, listener: &'static str, by: i64) {
         let open = self.connections.get_or_create(&[("listener", listener)]);
         open.inc_by(by);
     }
@@ -623,7 +623,7 @@ impl Metrics {
     }
 
     /// Counts the outcome of a handshake on a node that has certificates.
-    pub fn handshake(&self, listener: &'static str, outcome: &'static str) {
+    pub(crate) fn handshake(&self, listener: &'static str, outcome: &'static str) {
         let labels = [("listener", listener), ("outcome", outcome)];
         self.handshakes.get_or_create(&labels).inc();
     }
@@ -635,7 +635,7 @@ impl Metrics {
     }
 
     /// Describes the certificate problems that need an operator's attention. Empty if there are none.
-    pub fn certs_trouble(&self, now: SystemTime, caller_is_plain: bool) -> String {
+    pub(crate) fn certs_trouble(&self, now: SystemTime, caller_is_plain: bool) -> String {
         let mut wrong = Vec::new();
         let ends_at = self.certificate_expires.get();
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -685,12 +685,18 @@ impl Metrics {
     }
 
     /// Counts one peer message whose encoded length is `bytes`. This looks up the counters, so use it only for rare messages.
-    pub fn message(&self, peer: NodeId, direction: Direction, kind: &'static str, bytes: usize) {
+    pub(crate) fn message(
+        &self,
+        peer: NodeId,
+        direction: Direction,
+        kind: &'static str,
+        bytes: usize,
+    ) {
         self.traffic(peer, direction).count(kind, bytes);
     }
 
     /// Records whether the outgoing link to a peer is up.
-    pub fn link(&self, peer: NodeId, up: bool) {
+    pub(crate) fn link(&self, peer: NodeId, up: bool) {
         let labels = peer_labels(&self.names.get(), peer);
         if self.link_up.get_or_create(&labels).set(i64::from(up)) != i64::from(up) {
             self.link_changes.inc();
@@ -745,7 +751,7 @@ impl Metrics {
     }
 
     /// Updates the metrics from the replica's status. Called before the metrics are read.
-    pub fn status(&self, status: &Status) {
+    pub(crate) fn status(&self, status: &Status) {
         self.streams.status(status);
         for standing in ["asking", "voting", "lost"] {
             let now = i64::from(standing == status.standing.name());
@@ -801,7 +807,7 @@ impl Metrics {
     ///
     /// # Errors
     /// Never fails in practice. The encoder's interface returns an error, but writing to a `String` cannot fail.
-    pub fn encode(&self) -> Result<String, fmt::Error> {
+    pub(crate) fn encode(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
         Ok(text)

@@ -83,7 +83,7 @@ use crate::traces::Traces;
 use crate::wire::request_ids::hlc_for_client;
 
 /// The state that all request handlers of one node share.
-pub struct Service {
+pub(crate) struct Service {
     /// Lets a handler that has only a reference start a task.
     this: Weak<Service>,
     names: LiveNames,

@@ -24,15 +24,15 @@ use crate::limits::TRACES_WITHIN;
 use crate::settings::Names;
 
 /// The header that carries a trace context.
-pub const TRACEPARENT: &str = "traceparent";
+pub(crate) const TRACEPARENT: &str = "traceparent";
 
 /// The exporter of spans, if tracing is enabled.
 #[derive(Debug, Default)]
-pub struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
+pub(crate) struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
 
 /// The properties of a request that its span records.
 #[derive(Clone, Copy, Debug)]
-pub struct Traced<'a> {
+pub(crate) struct Traced<'a> {
     /// The keyspace's name, or empty if the topology has no such keyspace.
     pub keyspace: &'a str,
     /// The name of the command.
@@ -53,7 +53,11 @@ impl Traces {
     ///
     /// # Errors
     /// If the endpoint is invalid.
-    pub fn to(endpoint: &str, names: &Names, node: NodeId) -> Result<Traces, ExporterBuildError> {
+    pub(crate) fn to(
+        endpoint: &str,
+        names: &Names,
+        node: NodeId,
+    ) -> Result<Traces, ExporterBuildError> {
         let exporter = SpanExporter::builder()
             .with_tonic()
             .with_endpoint(endpoint)

@@ -31,12 +31,12 @@ use crate::service::admin::health::NotServing;
 use crate::settings::REGIONAL;
 
 /// Keeps the health service up to date.
-pub struct Reporter {
+pub(crate) struct Reporter {
     reporter: HealthReporter,
 }
 
 /// Returns a health service and its reporter. The service reports NOT_SERVING until the reporter runs.
-pub async fn service() -> (Reporter, HealthServer<impl Health>) {
+pub(crate) async fn service() -> (Reporter, HealthServer<impl Health>) {
     let (reporter, server) = tonic_health::server::health_reporter();
     let reporter = Reporter { reporter };
     reporter.report(None).await;
@@ -45,7 +45,7 @@ pub async fn service() -> (Reporter, HealthServer<impl Health>) {
 
 impl Reporter {
     /// Updates the service from the driver's status every `HEALTH_INTERVAL`, until the future is dropped.
-    pub async fn keep(&self, service: Arc<Service>) {
+    pub(crate) async fn keep(&self, service: Arc<Service>) {
         let mut ticks = tokio::time::interval(HEALTH_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut said, mut answered) = (None, true);
@@ -74,7 +74,7 @@ impl Reporter {
     }
 
     /// Reports NOT_SERVING for all services, because the node is about to stop.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.report(None).await;
     }
 

@@ -18,7 +18,7 @@ use super::Metrics;
 use crate::settings::level_from;
 
 /// The node's state, as the HTTP endpoints query it.
-pub trait Health: Send + Sync + 'static {
+pub(crate) trait Health: Send + Sync + 'static {
     /// Updates the gauges. Called before the metrics are read.
     fn refresh(&self, metrics: &Metrics);
     /// Whether the node serves any requests. Both results carry an explanation.
@@ -45,7 +45,7 @@ type Shared = (Arc<Metrics>, Arc<dyn Health>);
 ///
 /// # Errors
 /// Any I/O error of the listener.
-pub async fn serve<L: Listener<Addr = SocketAddr>>(
+pub(crate) async fn serve<L: Listener<Addr = SocketAddr>>(
     listener: L,
     metrics: Arc<Metrics>,
     health: Arc<dyn Health>,

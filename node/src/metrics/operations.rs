@@ -93,7 +93,7 @@ impl Metrics {
     }
 
     /// Counts a client request that has ended. `keyspace` is `None` if the topology has no keyspace of the requested name.
-    pub fn operation(
+    pub(crate) fn operation(
         &self,
         keyspace: Option<KeyspaceId>,
         (command, level): (&'static str, &'static str),

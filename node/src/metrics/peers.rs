@@ -32,7 +32,7 @@ fn with(labels: &PeerLabels, name: &'static str, value: &str) -> PeerLabels {
 
 impl Metrics {
     /// Returns the counters for the messages to or from a peer. If the peer has left the cluster, the counters are not exported.
-    pub fn traffic(&self, peer: NodeId, direction: Direction) -> Traffic {
+    pub(crate) fn traffic(&self, peer: NodeId, direction: Direction) -> Traffic {
         let names = self.names.get();
         let labels = with(&peer_labels(&names, peer), "direction", direction.name());
         let (bytes, messages) = match names.takes_part(peer) {
