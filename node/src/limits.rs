@@ -306,9 +306,6 @@ pub(crate) const HOT_KEYS_COUNTED: usize = 64;
 /// The number of hot keys that are reported.
 pub(crate) const HOT_KEYS_SHOWN: usize = 10;
 
-/// The default of the setting `slow_request`. A strong request between continents takes about a fifth of this time.
-pub(crate) const SLOW_REQUEST: Duration = Duration::from_secs(1);
-
 /// At most one slow request is logged in this interval.
 pub(crate) const SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -56,7 +56,6 @@ use crate::access::{Credentials, Who};
 use crate::defaults::DefaultLevels;
 use crate::driver::{Driver, DriverParts, PeerSender, spawn};
 use crate::greeting::Greeting;
-use crate::limits::SLOW_REQUEST;
 use crate::metrics::Metrics;
 use crate::open::{Plan, open};
 use crate::service::security::Safeguards;
@@ -215,7 +214,7 @@ async fn run_with_store(
         metrics,
         defaults,
         traces(&names),
-        SLOW_REQUEST,
+        Duration::from_secs(1),
         Safeguards::default(),
         Awaited::Nothing,
     );

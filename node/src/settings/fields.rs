@@ -198,6 +198,7 @@ pub const FIELDS: [Field; 37] = [
     Field {
         name: "slow_request",
         environment: "HANSA_SLOW_REQUEST",
+        // A strong request between continents takes about a fifth of this time.
         default: Some("1s"),
         help: "Duration from which the node logs a request as slow. Use a whole number with `ms`, `s` or `m`.",
     },

@@ -44,7 +44,7 @@ fn the_examples_are_valid_and_show_every_setting() {
     assert_eq!(loaded.node, "us-east-1");
     assert_eq!(loaded.data_dir, folder.path().join("data/us-east-1"));
     assert!(loaded.reflection && !loaded.rebuild);
-    assert_eq!(loaded.slow_request, crate::limits::SLOW_REQUEST);
+    assert_eq!(loaded.slow_request.as_millis(), 1000);
 }
 
 #[test]

@@ -343,7 +343,7 @@ mod tests {
                 Arc::clone(metrics),
                 defaults,
                 Traces::default(),
-                crate::limits::SLOW_REQUEST,
+                std::time::Duration::from_secs(1),
                 crate::service::security::Safeguards::default(),
                 crate::service::Awaited::Nothing,
             );
