@@ -301,7 +301,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
         world.allow_interruptions(seed);
     }
     if setup.has_ties {
-        world.force_ties();
+        world.force_ties(seed);
     }
     if setup.has_copies {
         world.send_copies(seed);

@@ -148,8 +148,8 @@ pub struct World {
     pub(super) rejections: Rejections,
     pub(super) outcomes: Outcomes,
     pub(super) census: Census,
-    /// Whether events are delayed so that they coincide.
-    pub(super) has_ties: bool,
+    /// The seed of the choices that clients share; `None` if the run has no ties.
+    pub(super) tie_seed: Option<u64>,
     pub(super) barriers: BarrierMonitor,
     readers: Option<Readers>,
     /// `None` if the run has no transactions.
@@ -294,7 +294,7 @@ impl World {
             rejections: Rejections::default(),
             outcomes: Outcomes::default(),
             census: Census::default(),
-            has_ties: false,
+            tie_seed: None,
             barriers: BarrierMonitor::default(),
             readers: None,
             transactions: None,
@@ -622,9 +622,11 @@ impl World {
         self.processes[index].route(&self.nodes, next, self.now_us);
         let now_ns = self.now_ns();
         let Profile { mix, recipe, .. } = self.profile;
+        let mut shared = self.shared_random(index);
         let (random, generator) = (&mut self.random, &mut self.generator);
         let process = &mut self.processes[index];
-        let intend = |random: &mut Random| generator.next(random, &recipe, mix);
+        let intend =
+            |random: &mut Random| generator.next(shared.as_mut().unwrap_or(random), &recipe, mix);
         let made = clients::next(random, process, intend, now_ns);
         let Some((mut record, mut asked)) = made else {
             return;

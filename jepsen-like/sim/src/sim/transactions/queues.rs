@@ -58,6 +58,8 @@ pub(in crate::sim) const SHAPES: [Shape; 7] = [
 
 /// The time after which the clients move on to new rows, in microseconds.
 const ROWS_US: u64 = 2_500_000;
+/// In runs with ties, clients start no request for this long before they move on, in microseconds. They then start at the same moment.
+const GATHERING_US: u64 = 400_000;
 /// The number of calls after which the outcome of a request stays unknown.
 const CALLS_MAX: u32 = 3;
 /// The deadline of a transaction's call, which is the default of the SDKs, in microseconds.
@@ -84,8 +86,8 @@ enum Mix {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
     mix: Mix,
-    /// Whether the clients write only a few different values.
-    has_equal_values: bool,
+    /// Whether the run has ties, and its clients write only a few different values.
+    has_ties: bool,
     /// Whether the run has no faults besides those of messages, and retries every strong write with a short deadline. It then has almost no
     /// unknown outcomes, which could excuse a wrong result.
     is_calm: bool,
@@ -95,7 +97,7 @@ pub(super) struct Settings {
 pub(in crate::sim) fn setup(profile: Profile, seed: u64, random: &mut Random) -> Setup {
     let queues = Settings {
         mix: [Mix::Plain, Mix::Transactions, Mix::AllLevels][(seed % 3) as usize],
-        has_equal_values: seed.is_multiple_of(2),
+        has_ties: seed.is_multiple_of(2),
         is_calm: seed % 5 < 2,
     };
     let mut setup = super::setup(profile, random);
@@ -110,7 +112,7 @@ pub(in crate::sim) fn setup(profile: Profile, seed: u64, random: &mut Random) ->
     *caps = Default::default();
     let per_region = match queues.mix {
         // A queue that is longer than a batch needs many clients, or small batches.
-        Mix::Plain if queues.has_equal_values && profile.regions <= 3 => caps.group_operations + 12,
+        Mix::Plain if queues.has_ties && profile.regions <= 3 => caps.group_operations + 12,
         Mix::Plain => {
             caps.group_operations = random.between(2, 4) as usize;
             2 * LONG_QUEUE
@@ -134,7 +136,7 @@ pub(in crate::sim) fn setup(profile: Profile, seed: u64, random: &mut Random) ->
             settings.faults = Default::default();
         }
     }
-    if queues.has_equal_values {
+    if queues.has_ties {
         ties::add(&mut setup);
     }
     setup.has_copies = true;
@@ -259,6 +261,10 @@ impl Queues {
     fn act(&mut self, world: &mut World, client: usize) {
         if world.now_us >= world.profile.load_us {
             return;
+        }
+        let left_us = ROWS_US - world.now_us % ROWS_US;
+        if self.settings.has_ties && left_us <= GATHERING_US {
+            return world.schedule(left_us, Scheduled::Client(ClientEvent::Act(client)));
         }
         let regions: Vec<&Vec<NodeId>> = world.topology().regions.values().collect();
         // Most clients of a region use its first node, so that the queues at a node are long.

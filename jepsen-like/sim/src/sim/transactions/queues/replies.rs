@@ -325,6 +325,7 @@ impl Queues {
         if writes
             && (result.is_ok() || call.number > 1)
             && let Some(delay_us) = copy_delay_us(&mut self.random)
+            && world.now_us + delay_us < world.profile.load_us
         {
             let copy = CallId {
                 number: call.number + 1,

@@ -182,7 +182,7 @@ impl Queues {
 
     /// A value to write. `sim/rejections.rs` does not see the writes of transactions, so their values have another prefix.
     fn value(&mut self, prefix: &str) -> Bytes {
-        let number = match self.settings.has_equal_values {
+        let number = match self.settings.has_ties {
             true => self.random.below(2),
             false => self.requests.len() as u64,
         };
@@ -193,7 +193,7 @@ impl Queues {
     fn ttl_ms(&mut self) -> u64 {
         match self.random.chance(200) {
             true => self.random.between(TTL_MS_MIN, 2 * TTL_MS_MIN),
-            false if self.settings.has_equal_values => LASTING_MS,
+            false if self.settings.has_ties => LASTING_MS,
             false => self.random.between(LASTING_MS / 2, LASTING_MS),
         }
     }
