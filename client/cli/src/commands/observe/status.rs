@@ -322,6 +322,7 @@ mod tests {
         ] {
             let mut member = StatusReply {
                 node: "a".to_owned(),
+                configuration_version: 1,
                 move_stage: stage.to_owned(),
                 peers: vec![peer.clone()],
                 ..other.clone()
