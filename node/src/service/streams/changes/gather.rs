@@ -499,8 +499,12 @@ mod tests {
 
     #[test]
     fn arriving_history_at_another_node_outranks_a_cursor_that_is_too_old() {
-        let arriving = Failure::history_arriving();
-        let arriving = decode_changes_error(arriving.into_error(Hlc::ZERO), None, None);
+        let reply =
+            crate::wire::causes::encode_changes_error(Failure::history_arriving(), Hlc::ZERO);
+        let Some(Outcome::Refusal(error)) = reply.outcome else {
+            panic!("an error was encoded as a page");
+        };
+        let arriving = decode_changes_error(error, reply.cause, reply.history_start_ms);
         assert!(super::super::is_specific_to_node(&arriving) && is_missing_history(&arriving));
         let ranked = [
             not_here("down"),
