@@ -30,7 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-use crate::nodes::support::{Cluster, PATIENCE};
+use crate::nodes::support::{Cluster, PATIENCE, until};
 
 /// The cluster ID that `support.rs` gives to all test clusters.
 const CLUSTER: &str = "three";
@@ -270,10 +270,14 @@ async fn every_call_is_rejected_for_a_user_without_grants() {
         .await
         .unwrap();
     let rules = r#"{"format":1,"version":0,"users":{"ada":{}}}"#.to_owned();
-    SecurityClient::new(user.clone())
-        .set_access(v1::SetAccessRequest { rules })
-        .await
-        .unwrap();
+    // A node that has just started rejects the call until it has read the current rules.
+    let request = v1::SetAccessRequest { rules };
+    until(async || {
+        SecurityClient::new(user.clone())
+            .set_access(request.clone())
+            .await
+    })
+    .await;
     for (call, answer) in call_all(&user).await {
         let status = answer.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied, "{call}");
