@@ -496,11 +496,11 @@ impl Gathering<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::encode_changes_error;
 
     #[test]
     fn arriving_history_at_another_node_outranks_a_cursor_that_is_too_old() {
-        let reply =
-            crate::wire::causes::encode_changes_error(Failure::history_arriving(), Hlc::ZERO);
+        let reply = encode_changes_error(Failure::history_arriving(), Hlc::ZERO);
         let Some(Outcome::Refusal(error)) = reply.outcome else {
             panic!("an error was encoded as a page");
         };
