@@ -568,21 +568,6 @@ fn import_sends_batches_and_repeats_none_of_their_writes() {
 }
 
 #[test]
-fn import_sends_single_writes_to_a_node_without_batches() {
-    let world = World::new();
-    let old = Fault::Refuse {
-        reason: "NOT_SERVED",
-        code: 12,
-        applied: Applied::No,
-        retry_after_ms: 0,
-    };
-    let import = import_increments(&world, old);
-    assert_eq!(out(&import), "imported 300\n", "{}", err(&import));
-    assert!(err(&import).contains("continuing with single writes"));
-    assert_eq!(world.cluster.executed(), 300);
-}
-
-#[test]
 fn import_reports_each_line_of_a_batch_with_an_unknown_outcome() {
     let world = World::new();
     let lost = Fault::Refuse {

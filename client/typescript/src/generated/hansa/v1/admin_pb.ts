@@ -612,7 +612,7 @@ export type KeyspaceInfo = Message<"hansa.v1.KeyspaceInfo"> & {
   restore?: KeyspaceRestore | undefined;
 
   /**
-   * Distinguishes the keyspace from purged keyspaces of this cluster that had the same name. Absent before version 0.4.0.
+   * Distinguishes the keyspace from purged keyspaces of this cluster that had the same name.
    *
    * @generated from field: optional uint32 number = 26;
    */

@@ -106,9 +106,8 @@ export type RequestOptions = Message<"hansa.v1.RequestOptions"> & {
   unlessEtag: Uint8Array;
 
   /**
-   * Limits a read to these fields of a map, or to these top-level members of a register that holds a JSON object.
-   * Empty for all fields that the caller's grants allow. A node older than 0.3.0 ignores this option, so check
-   * `Receipt.projection`.
+   * Limits a read to these fields of a map, or to these top-level members of a register that holds a JSON object. Empty
+   * for all fields that the caller's grants allow.
    *
    * @generated from field: repeated string fields = 17;
    */
@@ -702,9 +701,8 @@ export type PutRequest = Message<"hansa.v1.PutRequest"> & {
   field?: Field | undefined;
 
   /**
-   * If the row has a value that has not expired, the new value expires at the same time, or never if that value
-   * never expires. Otherwise `ttl_ms` applies. For registers and register fields only. Requires stored format 5.
-   * A node of version 0.3.0 or earlier ignores this field, so check `Hello.supports_keep_ttl`.
+   * If the row has a value that has not expired, the new value expires at the same time, or never if that value never
+   * expires. Otherwise `ttl_ms` applies. For registers and register fields only.
    *
    * @generated from field: bool keep_ttl = 10;
    */
@@ -2222,7 +2220,7 @@ export type AwaitedNode = Message<"hansa.v1.AwaitedNode"> & {
   region: string;
 
   /**
-   * UNREACHABLE, NEEDS_UPGRADE, SENDING_WRITES, CHECKING_ROWS or CATCHING_UP.
+   * UNREACHABLE, SENDING_WRITES, CHECKING_ROWS or CATCHING_UP.
    *
    * @generated from field: string reason = 3;
    */
@@ -2684,9 +2682,8 @@ export const BatchRowSchema: GenMessage<BatchRow> = /*@__PURE__*/
  * Independent writes to one keyspace. Each item behaves like a single Put, Delete, CompareAndSet or Update with
  * the batch's options, and succeeds or fails separately. The items take effect in no particular order.
  *
- * The call itself fails if the problem is not specific to an item: for example invalid options, too many items,
- * two items for one row, or a node that cannot serve any of the items. A node older than 0.3.0 returns
- * UNIMPLEMENTED, or on a Pipe an error for the field `body`.
+ * The call itself fails if the problem is not specific to an item: for example invalid options, too many items, two
+ * items for one row, or a node that cannot serve any of the items.
  *
  * @generated from message hansa.v1.BatchWriteRequest
  */
@@ -3496,9 +3493,9 @@ export type ChangesRequest = Message<"hansa.v1.ChangesRequest"> & {
   withoutParts: boolean;
 
   /**
-   * At level stable, delivers a change once a majority of its replicas in every region that writes the keyspace
-   * has stored it, without waiting for read-only regions. The order and the cursors are the same as without this
-   * option. Other levels reject it. A node of version 0.3.0 or earlier ignores it.
+   * At level stable, delivers a change once a majority of its replicas in every region that writes the keyspace has
+   * stored it, without waiting for read-only regions. The order and the cursors are the same as without this option.
+   * Other levels reject it.
    *
    * @generated from field: bool writers_only = 16;
    */
@@ -3508,7 +3505,7 @@ export type ChangesRequest = Message<"hansa.v1.ChangesRequest"> & {
    * At level eventual, orders only the changes of each partition key. A failed node that is the only replica of its
    * shards in its region then does not hold back the changes of the region's other nodes. The failed node's last
    * changes follow when it returns. A stream with `key` or at level strong always behaves this way. Level stable
-   * rejects the option. It has no effect before stored format 5.
+   * rejects the option.
    *
    * @generated from field: bool order_by_key = 17;
    */
@@ -4269,7 +4266,7 @@ export type ConsumerSpec = Message<"hansa.v1.ConsumerSpec"> & {
   deadLetters: string;
 
   /**
-   * As in ChangesRequest. Requires level stable and stored format 5.
+   * As in ChangesRequest. Requires level stable.
    *
    * @generated from field: bool writers_only = 9;
    */
