@@ -1,7 +1,7 @@
 //! Counts the rare cases that the focuses `queues` and `ties` exist for, and requires a minimum of each.
 //!
 //! A change to the core or to the simulator can make a case disappear, and its checks would then pass without testing anything. The minimums
-//! are far below the usual counts, because every such change also changes the runs.
+//! are about a fifth of the usual counts, because every such change also changes the runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +22,7 @@ use super::world::World;
 /// The minimums hold for this number of consecutive seeds, which includes every kind of run of a focus.
 const JUDGED_RUNS: u64 = 12;
 /// The minimum number of requests with each pair of options, in runs with queues.
-const PAIRS_MIN: u64 = 1;
+const PAIRS_MIN: u64 = 3;
 
 /// A case that is counted. `QUEUE_CASES` and `TIE_CASES` describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -67,86 +67,86 @@ const QUEUE_CASES: &[Minimum] = &[
     (
         Case::LongQueue,
         "requests behind ten others in every region",
-        1,
+        400,
     ),
-    (Case::FullBatch, "full batches", 1),
+    (Case::FullBatch, "full batches", 50),
     (
         Case::OverlappingBatch,
         "batches beside an unfinished batch",
-        1,
+        300,
     ),
     (
         Case::SharedBallot,
         "ballots with batches of several nodes",
-        1,
+        50,
     ),
-    (Case::ReturnedBatch, "returned batches", 1),
-    (Case::RepeatedBatch, "batches that were sent again", 1),
-    (Case::WaitingRead, "reads that met a lock", 1),
-    (Case::WaitingPut, "puts that met a lock", 1),
-    (Case::WaitingDelete, "deletes that met a lock", 1),
-    (Case::WaitingSwap, "compare-and-sets that met a lock", 1),
-    (Case::WaitingTouch, "touches that met a lock", 1),
-    (Case::Commit, "committed transactions", 1),
-    (Case::ConditionalWrite, "conditions that held", 1),
-    (Case::KeptExpiry, "kept expiries", 1),
-    (Case::Extension, "touches of expiring values", 1),
-    (Case::AbsorbedWrite, "absorbed writes", 1),
-    (Case::StrongScan, "strong scans", 1),
-    (Case::AtomicWrite, "atomic writes", 1),
-    (Case::Merge, "merged states", 1),
+    (Case::ReturnedBatch, "returned batches", 40),
+    (Case::RepeatedBatch, "batches that were sent again", 150),
+    (Case::WaitingRead, "reads that met a lock", 5),
+    (Case::WaitingPut, "puts that met a lock", 40),
+    (Case::WaitingDelete, "deletes that met a lock", 20),
+    (Case::WaitingSwap, "compare-and-sets that met a lock", 80),
+    (Case::WaitingTouch, "touches that met a lock", 25),
+    (Case::Commit, "committed transactions", 40),
+    (Case::ConditionalWrite, "conditions that held", 60),
+    (Case::KeptExpiry, "kept expiries", 30),
+    (Case::Extension, "touches of expiring values", 25),
+    (Case::AbsorbedWrite, "absorbed writes", 15),
+    (Case::StrongScan, "strong scans", 50),
+    (Case::AtomicWrite, "atomic writes", 8),
+    (Case::Merge, "merged states", 15),
     (
         Case::CopyOfStrongWrite,
         "copies of strong writes after a change",
-        1,
+        60,
     ),
     (
         Case::CopyOfWeakWrite,
         "copies of weak writes after a change",
-        1,
+        8,
     ),
     (
         Case::CopyOfFailure,
         "copies of failed writes after a change",
-        1,
+        35,
     ),
-    (Case::CopyOfTransaction, "copies of transactions", 1),
+    (Case::CopyOfTransaction, "copies of transactions", 10),
     (
         Case::OvertakenCopy,
         "copies after a later request of their session",
-        1,
+        25,
     ),
-    (Case::EqualBallots, "equal ballot numbers", 1),
-    (Case::EqualBatchNumbers, "equal batch numbers", 1),
-    (Case::EqualPriorities, "equal times in priorities", 1),
-    (Case::EqualArrivals, "simultaneous arrivals", 1),
-    (Case::EqualValues, "writes of the current value", 1),
+    (Case::EqualBallots, "equal ballot numbers", 4),
+    (Case::EqualBatchNumbers, "equal batch numbers", 8),
+    (Case::EqualPriorities, "equal times in priorities", 15),
+    (Case::EqualArrivals, "simultaneous arrivals", 1000),
+    (Case::EqualValues, "writes of the current value", 25),
 ];
 
 const TIE_CASES: &[Minimum] = &[
-    (Case::EqualBallots, "equal ballot numbers", 1),
+    (Case::EqualBallots, "equal ballot numbers", 40),
     (
         Case::EqualConfigurationBallots,
         "equal ballot numbers for configurations",
-        1,
+        8,
     ),
-    (Case::EqualBatchNumbers, "equal batch numbers", 1),
-    (Case::EqualStamps, "equal versions and timestamps", 1),
-    (Case::EqualArrivals, "simultaneous arrivals", 1),
+    (Case::EqualBatchNumbers, "equal batch numbers", 30),
+    (Case::EqualStamps, "equal versions and timestamps", 5),
+    (Case::EqualArrivals, "simultaneous arrivals", 1000),
     (
         Case::CopyOfStrongWrite,
         "copies of strong writes after a change",
-        1,
+        20,
     ),
     (
         Case::CopyOfWeakWrite,
         "copies of weak writes after a change",
-        1,
+        12,
     ),
     (
         Case::CopyOfFailure,
         "copies of failed writes after a change",
-        1,
+        4,
     ),
 ];
 

@@ -39,6 +39,8 @@ pub(in crate::sim) struct Ledger {
     serial_order: Vec<(Member, TransactionId, Hlc)>,
     /// For each region in which a node was unreachable, the number of attempts that had started when that was last the case.
     unreachable: BTreeMap<RegionId, usize>,
+    /// The last version of each intent with a write, in the order in which the intents were chosen.
+    pub(super) locked_versions: Vec<(Row, Bytes)>,
     /// The expiry times that touches below `strong` have given each row.
     weak_expiries: BTreeSet<(Row, Hlc)>,
     /// The highest timestamp of a log entry.
@@ -133,7 +135,10 @@ impl Ledger {
                 .get_mut(&id)
                 .and_then(|it| it.rows.get_mut(row))
             {
-                prepared.chosen.insert(execution);
+                let last = execution.last().map(|it| (row.clone(), it.clone()));
+                if prepared.chosen.insert(execution) {
+                    self.locked_versions.extend(last);
+                }
             }
         }
     }

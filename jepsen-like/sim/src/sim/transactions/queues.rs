@@ -15,6 +15,7 @@
 //! | Q7 | Unless a disk has lost data, a session never reads a version below one that it has seen. | `replies.rs` |
 //! | Q8 | A copy of a transaction gets the recorded outcome. A rejected transaction does not commit. | `replies.rs` |
 //! | Q9 | Every row can be read at `strong` in the healed cluster. | This file |
+//! | Q10 | Once the intent of a write that commits is chosen, no new strong request finds an older version. | `checker.rs` |
 //!
 //! `workload.rs` draws the requests. The only command that it omits is the copy of a hub's row, which only an edge site accepts.
 
@@ -289,6 +290,11 @@ impl Queues {
     }
 
     fn start(&mut self, world: &mut World, client: usize, node: NodeId, body: Body) -> usize {
+        let locked = &world.invariants.transactions.locked_versions[self.history.locks.len()..];
+        let locks = locked
+            .iter()
+            .map(|(row, etag)| (row.clone(), etag.clone(), world.now_us));
+        self.history.locks.extend(locks);
         let number = self.requests.len();
         self.open.insert(client, number);
         self.requests.push(ClientRequest {
@@ -400,6 +406,10 @@ impl Queues {
     /// Checks the history of a finished run, and returns the violations.
     pub(super) fn check(mut self, world: &mut World) -> Vec<String> {
         self.add_unacknowledged_writes(world);
+        // After rebalancing or a data loss, the simulator can count an intent as chosen that was not.
+        if world.profile.move_us > 0 || world.drawn.lost_data {
+            self.history.locks.clear();
+        }
         for row in &self.rows {
             for change in world.replies.logged_changes(row) {
                 self.history.note_logged(change);

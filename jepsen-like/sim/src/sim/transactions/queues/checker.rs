@@ -1,4 +1,4 @@
-//! Checks the history of a run with queues: Q1 to Q6.
+//! Checks the history of a run with queues: Q1 to Q6, and Q10.
 //!
 //! An etag starts with a *stamp*, and the stamps order the versions of a row. The checker knows the versions in replies and in log entries.
 //! It lacks a version only if its writer got no reply and the same ballot overwrote it. The strong versions then have a gap.
@@ -90,6 +90,8 @@ pub(super) struct History {
     pub(super) unknown_writes: Vec<(Row, Write)>,
     /// The weak writes that were not rejected.
     pub(super) weak_writes: Vec<(Row, Write)>,
+    /// The version in each chosen intent, and a time by which that intent was chosen, in microseconds.
+    pub(super) locks: Vec<(Row, Bytes, u64)>,
     /// The rows that can skip strong versions.
     pub(super) rows_with_gaps: BTreeSet<Row>,
     /// The versions in log entries, and whether each was logged as chosen.
@@ -214,6 +216,7 @@ impl History {
             check.collect_versions();
             check.check_writers(counts);
             check.check_effects(counts);
+            check.check_locks();
         }
         let render = |(problem, requests): (String, Vec<usize>)| {
             let lines = [problem]
@@ -453,6 +456,22 @@ impl RowCheck<'_> {
         }
     }
 
+    /// Checks Q10. Q1 notices an ignored lock only if another request has already seen the transaction.
+    fn check_locks(&mut self) {
+        let (history, row) = (self.history, self.row);
+        for (_, etag, locked_us) in history.locks.iter().filter(|it| it.0 == *row) {
+            let is_older = |it: &(&Step, &Effect)| {
+                it.0.began_us >= *locked_us && it.1.etag().is_some_and(|it| stamp_of(it) < *etag)
+            };
+            let older = self.effects.iter().copied().find(is_older);
+            if let Some((step, _)) = older.filter(|_| self.versions.contains_key(etag)) {
+                let problem =
+                    format!("Q10: version {etag:x} was locked by {locked_us} us\nstep: {step:?}");
+                self.report(problem, vec![step.request]);
+            }
+        }
+    }
+
     /// Checks that one version can have been the predecessor of a write (Q4, Q5).
     fn check_write(
         &self,
@@ -662,7 +681,10 @@ mod tests {
 
     fn violated(history: &History) -> String {
         let violations = history.check(&|it| it.to_string(), &mut Counts::default());
-        let rules: Vec<&str> = violations.iter().map(|it| &it[..2]).collect();
+        let rules: Vec<&str> = violations
+            .iter()
+            .filter_map(|it| it.split(':').next())
+            .collect();
         rules.join(" ")
     }
 
@@ -713,6 +735,15 @@ mod tests {
             let mut history = in_turn(vec![put(1), touch(1, 2), put_if(2, Vec::new(), true)]);
             history.logged.push((row("x"), found(2, days), true));
             assert_eq!(violated(&history), rules);
+        }
+    }
+
+    #[test]
+    fn checker_rejects_a_read_that_passes_the_lock_of_a_committed_write() {
+        for (version, locked_us, is_violated) in [(2, 10, true), (2, 11, false), (3, 10, false)] {
+            let mut history = in_turn(vec![put(1), Effect::Read(found(1, 1)), put(2)]);
+            history.locks.push((row("x"), etag(version), locked_us));
+            assert_eq!(violated(&history), if is_violated { "Q10" } else { "" });
         }
     }
 
