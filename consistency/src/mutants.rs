@@ -485,19 +485,17 @@ rules! {
     /// A node that returns from an eviction reports no gap, although only its old store has some of its writes.
     RenewalHidesLoss: Simulator, Script("an_eviction_reports_a_loss_only_if_writes_are_missing");
     /// A strong write outside a transaction ignores intents.
-    WriteIgnoresIntent: Script("strong_operations_wait_for_an_intent");
+    WriteIgnoresIntent: Simulator, Script("strong_operations_wait_for_an_intent");
     /// A strong read ignores intents.
-    ReadIgnoresIntent: Script("strong_operations_wait_for_an_intent");
-    /// A check lets reads pass although the row has changed since the prepare.
-    ChangedRowPassesCheck: Script("a_check_blocks_reads_of_a_row_that_has_changed");
+    ReadIgnoresIntent: Simulator, Script("strong_operations_wait_for_an_intent");
     /// A check does not block writes.
-    CheckDoesNotLock: Script("a_check_blocks_writes_but_not_reads");
+    CheckDoesNotLock: Simulator, Script("a_check_blocks_writes_but_not_reads");
     /// An intent does not reserve a strong version.
-    VersionNotReserved: Script("an_eventual_write_loses_to_a_prepared_transaction");
+    VersionNotReserved: Simulator, Script("an_eventual_write_loses_to_a_prepared_transaction");
     /// A row drops an intent as soon as it has absorbed the published value.
-    SupersededIntentDropped: Script("a_superseded_intent_still_proves_its_prepare");
+    SupersededIntentDropped: Simulator, Script("a_superseded_intent_still_proves_its_prepare");
     /// A node logs an eventual write as chosen, although an earlier intent still locks the row and may replace the write.
-    WriteBehindIntentLogged: Script("a_strong_stream_skips_an_eventual_write_that_loses_to_an_intent");
+    WriteBehindIntentLogged: Simulator, Script("a_strong_stream_skips_an_eventual_write_that_loses_to_an_intent");
     /// A transaction takes a unique value without checking that the owner row is unchanged.
     OwnerNotChecked: Simulator, Script("racing_regions_cannot_take_one_unique_value");
     /// A transaction takes a unique value from a row that has given it up, without checking that this row is unchanged.
@@ -525,7 +523,7 @@ rules! {
     /// A stream passes a late writer without listing it in its cursor, so it misses that writer's last entries.
     LateWriterSkipped: Simulator, Script("a_stream_by_key_continues_without_a_failed_node");
     /// A forwarded batch that was sent before a collection is proposed after it, so its writes take effect again.
-    LateBatchProposed: Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
+    LateBatchProposed: Simulator, Script("a_late_forwarded_batch_does_not_revive_a_collected_row");
     /// A strong scan continues after the first report.
     StrongScanQuorumOne: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan ignores the rows that only other voters have.

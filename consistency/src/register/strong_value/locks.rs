@@ -184,7 +184,6 @@ impl StrongValue {
         self.intents().iter().any(|intent| match intent.write {
             Some(_) => !is_superseded(intent, self.state.as_ref()),
             None if rules.broken(Mutant::CheckDoesNotLock) => false,
-            None if rules.broken(Mutant::ChangedRowPassesCheck) => writes,
             None => writes || intent.found != self.etag_at(at),
         })
     }

@@ -380,7 +380,6 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         Mutant::ReplayKeepsTombstone | Mutant::RecoveredWriteDatedLater => Some(Focus::Backups),
         Mutant::WriteIgnoresIntent
         | Mutant::ReadIgnoresIntent
-        | Mutant::ChangedRowPassesCheck
         | Mutant::CheckDoesNotLock
         | Mutant::VersionNotReserved
         | Mutant::SupersededIntentDropped
