@@ -52,8 +52,7 @@ use crate::limits::RENEW_BEFORE;
 use crate::lock::lock;
 use crate::settings::{LiveNames, Names};
 
-pub(crate) use self::http::pages;
-pub(crate) use self::http::{Health, serve};
+pub(crate) use self::http::{Health, pages};
 use self::indexes::IndexMetrics;
 pub(crate) use self::indexes::UniqueFigures;
 use self::keyspaces::KeyspaceSeries;

@@ -1,8 +1,5 @@
-//! The HTTP endpoints `/metrics` for Prometheus and `/healthz` for probes, and a server for them.
+//! The HTTP endpoints `/metrics` for Prometheus and `/healthz` for probes.
 
-use std::future::Future;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -11,7 +8,6 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use axum::serve::Listener;
 use hansa_consistency::request::Level;
 
 use super::Metrics;
@@ -39,23 +35,6 @@ pub(crate) trait Health: Send + Sync + 'static {
 }
 
 type Shared = (Arc<Metrics>, Arc<dyn Health>);
-
-/// Serves `/metrics`, `/healthz` and the routes in `more` without authentication, until `shutdown` completes. This is for
-/// programs that have their own listener.
-///
-/// # Errors
-/// Any I/O error of the listener.
-pub(crate) async fn serve<L: Listener<Addr = SocketAddr>>(
-    listener: L,
-    metrics: Arc<Metrics>,
-    health: Arc<dyn Health>,
-    more: Router,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-) -> io::Result<()> {
-    axum::serve(listener, pages(metrics, health).merge(more))
-        .with_graceful_shutdown(shutdown)
-        .await
-}
 
 /// The routes for `/metrics` and `/healthz`.
 pub(crate) fn pages(metrics: Arc<Metrics>, health: Arc<dyn Health>) -> Router {

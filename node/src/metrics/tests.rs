@@ -214,15 +214,12 @@ async fn both_pages_are_served_and_shutdown_ends_the_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let server = tokio::spawn(serve(
-        listener,
-        Arc::new(metrics()),
-        Arc::new(Sick),
-        axum::Router::new(),
-        async {
-            let _ = stopped.await;
-        },
-    ));
+    let server = axum::serve(listener, pages(Arc::new(metrics()), Arc::new(Sick)));
+    let server = tokio::spawn(
+        server
+            .with_graceful_shutdown(async { stopped.await.unwrap() })
+            .into_future(),
+    );
     let page = |path: &'static str| async move {
         let mut socket = TcpStream::connect(address).await.unwrap();
         let ask = format!("GET {path} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
