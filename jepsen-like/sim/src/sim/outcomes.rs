@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, Row};
-use hansa_consistency::replica::Retention;
+use hansa_consistency::replica::{BatchSizes, Retention};
 use hansa_consistency::request::{Answer, Command, Level, Reason, Refusal, Reply, Request};
 use hansa_jepsen_check::random::Random;
 
@@ -142,8 +142,9 @@ impl World {
             |problem: String| format!("{problem}\nnode {} at {now_ms} ms: {request:?}", node.0);
         let ids = self.outcomes.rows.entry(row.clone()).or_default();
         let Some(outcome) = Outcome::of(request.level, result) else {
-            // The attempts of transactions also take entries in the row's table.
-            let may_be_evicted = 2 * ids.newest.len() > sessions_max
+            // The attempts of transactions also take entries in the row's table, and can fill a small one alone.
+            let may_be_evicted = sessions_max < BatchSizes::default().caps.strong_sessions
+                || 2 * ids.newest.len() > sessions_max
                 || self.profile.retention.deleted < Retention::default().deleted;
             if is_strong
                 && self.outcomes.copies.is_some()
