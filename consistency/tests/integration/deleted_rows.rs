@@ -38,8 +38,10 @@ struct Queue {
 impl Queue {
     fn new(level: Level, order: Order) -> Queue {
         let mut cluster = Cluster::new(3, 1);
-        let mut sizes = BatchSizes::default();
-        sizes.dead_run_rows = RUN_ROWS;
+        let sizes = BatchSizes {
+            dead_run_rows: RUN_ROWS,
+            ..BatchSizes::default()
+        };
         (0..3).for_each(|node| cluster.resize(NodeId(node), sizes));
         Queue {
             cluster,

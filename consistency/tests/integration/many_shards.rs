@@ -54,8 +54,10 @@ fn records_at_leaver(play: &Play) -> usize {
 /// number of its records at the crash and at the end.
 fn interrupt_deletion(rules: Rules, steps: u64) -> (usize, usize) {
     let mut play = written_cluster(rules);
-    let mut batches = BatchSizes::default();
-    batches.shard_deletion_records = 1;
+    let batches = BatchSizes {
+        shard_deletion_records: 1,
+        ..BatchSizes::default()
+    };
     play.cluster.resize(LEAVER, batches);
     play.run("move a1 a1,b1,c1 homes=2");
     assert_eq!(play.run("until c1 moved"), "");

@@ -206,8 +206,10 @@ fn is_stored_inline(play: &Play) -> bool {
 #[test]
 fn a_large_inline_table_of_request_ids_is_read_and_then_stored_in_pages() {
     let mut play = cluster("");
-    let mut sizes = BatchSizes::default();
-    sizes.request_ids_per_page = DEDUP_SESSIONS_MAX;
+    let sizes = BatchSizes {
+        request_ids_per_page: DEDUP_SESSIONS_MAX,
+        ..BatchSizes::default()
+    };
     for node in [A, B, C] {
         play.cluster.resize(node, sizes);
     }

@@ -22,8 +22,10 @@ fn push(node: u16, seq: Seq) -> Message {
 /// A replica that has the first three entries of node 1, and sends one entry per reply.
 fn source() -> Fixture {
     let mut source = Fixture::new(1, 1, 1);
-    let mut sizes = BatchSizes::default();
-    sizes.pull_bytes = 1;
+    let sizes = BatchSizes {
+        pull_bytes: 1,
+        ..BatchSizes::default()
+    };
     source.feed(Event::Resize(Box::new(sizes)));
     for seq in 1..=3 {
         source.receive(1, push(1, seq));

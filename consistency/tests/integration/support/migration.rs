@@ -32,7 +32,7 @@ impl Cluster {
         let nodes = &self.topology.regions[&self.region_of(node)];
         ReplicaSet {
             generation: 0,
-            nodes: nodes.iter().copied().collect(),
+            nodes: nodes.to_vec(),
         }
     }
 

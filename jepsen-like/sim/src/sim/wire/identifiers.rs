@@ -50,6 +50,9 @@ enum Round {
     Combine,
 }
 
+/// The owner of an intent, and the values that it writes.
+type AttemptContent = (Owner, Vec<Option<Bytes>>);
+
 /// The first content of each identifier.
 #[derive(Debug, Default)]
 pub(super) struct Identifiers {
@@ -57,7 +60,7 @@ pub(super) struct Identifiers {
     rounds: Values<(Round, Number), (Row, Option<Ballot>)>,
     forwards: Values<Number, Command>,
     records: Values<TransactionId, Row>,
-    prepares: Values<(TransactionId, Row), (Owner, Vec<Option<Bytes>>)>,
+    prepares: Values<(TransactionId, Row), AttemptContent>,
     versions: Values<(Row, Stamp), Option<Bytes>>,
 }
 

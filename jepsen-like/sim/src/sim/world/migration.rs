@@ -129,13 +129,17 @@ impl World {
         let promised = &nodes[usize::from(closes)..][..majority(nodes.len())];
         let writer = nodes[0];
         let held_by = |node: &NodeId| {
+            #[expect(
+                clippy::expect_used,
+                reason = "a migrating run damages no disk before the stop"
+            )]
             let mut held = logged_positions(&self.nodes[node].disk).expect("an intact disk");
             held.retain(|(shard, origin), _| origin.node == writer && shards.contains(shard));
             held
         };
         let held: Vec<Ends> = promised.iter().map(held_by).collect();
         let (ends, known) = (
-            longest(held.iter().cloned().flatten()),
+            longest(held.iter().flatten().map(|(log, end)| (*log, *end))),
             Roster::first(set.nodes.clone()),
         );
         let roster = Arc::new(match closes {

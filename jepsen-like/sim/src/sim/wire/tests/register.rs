@@ -12,11 +12,12 @@ use hansa_jepsen_check::nemesis::Data;
 
 use super::{Cluster, SHARD, ballot};
 
+/// A vote in round 0, which may carry any number of ballots.
 fn vote() -> Vote {
     Vote {
         row: Row::new(KeyspaceId(0), 1, b"key", b"", None).unwrap(),
         epoch: ShardEpoch::default(),
-        round: 1,
+        round: 0,
     }
 }
 
@@ -318,6 +319,19 @@ fn acceptor_does_not_return_to_an_older_epoch() {
             .send(in_epoch(2, promised(5, 0)))
             .restart_after(data);
         cluster.send(in_epoch(1, promised(6, 0)));
+        assert_eq!(cluster.violated(), violated);
+    }
+}
+
+#[test]
+fn a_round_names_one_ballot() {
+    let in_round = |round, n| Message::Prepare {
+        vote: Vote { round, ..vote() },
+        ballot: ballot(n),
+    };
+    for (round, n, violated) in [(1, 5, ""), (2, 6, ""), (1, 6, "W14")] {
+        let mut cluster = Cluster::new();
+        cluster.send(in_round(1, 5)).send(in_round(round, n));
         assert_eq!(cluster.violated(), violated);
     }
 }
