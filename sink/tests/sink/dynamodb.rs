@@ -1,11 +1,15 @@
 //! Point-in-time recovery of a table of the DynamoDB API, and undoing changes to the table and its deletion.
 
 use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
+use hansa_test_support::append_to;
 use serde_json::{Value as Json, json};
+use tempfile::TempDir;
 
 use crate::restore::{back_up, check, mark, until_rows, url_at};
-use crate::world::{World, until};
+use crate::world::{Running, World, free_ports, hansa, sink, until};
 
 /// A node without access rules accepts any well-formed signature.
 const SIGNATURE: &str = "AWS4-HMAC-SHA256 Credential=dummy/20260101/us-east-1/dynamodb/aws4_request, \
@@ -133,42 +137,79 @@ async fn undo_brings_back_items_and_a_deleted_table() {
     until_only(world, item("a", "paid")).await;
 }
 
+/// Starts a cluster of one node with the DynamoDB API. A demo would only pretend to have a backup. Returns the node, and the URLs of its
+/// client port and its DynamoDB port.
+async fn start_single_node(folder: &Path) -> (Running, String, String) {
+    let base = free_ports();
+    let [client, peer, api] = [0, 1, 2].map(|it| format!("127.0.0.1:{}", base + it));
+    let topology = format!(
+        "cluster_id = \"single\"\nepoch = 1\n[[regions]]\nname = \"home\"\n\
+         nodes = [{{ name = \"only\", peer_address = \"{peer}\", client_address = \"{client}\" }}]\n\
+         [[keyspaces]]\nname = \"default\"\ntype = \"register\"\n"
+    );
+    fs::write(folder.join("topology.toml"), topology).unwrap();
+    let run = |arguments: String| {
+        let mut command = Command::new(std::path::absolute(hansa()).unwrap());
+        command.env_clear().current_dir(folder);
+        command.args(arguments.split(' '));
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command
+    };
+    let node = run(format!(
+        "serve --node only --data-dir data --topology topology.toml --listen {client} --peer-listen {peer} \
+         --dynamodb-listen {api} --metrics-listen off"
+    ))
+    .spawn();
+    let node = Running(node.unwrap());
+    until("the keyspaces of the DynamoDB API", async || {
+        let status = run(format!("dynamodb init --endpoint {client}")).status();
+        status.unwrap().success()
+    })
+    .await;
+    (node, format!("http://{client}"), format!("http://{api}"))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_full_backup_does_not_count_as_point_in_time_recovery() {
-    let world = &World::start(false).await;
+    let folder = TempDir::new().unwrap();
+    let folder = folder.path();
+    let (_node, endpoint, url) = start_single_node(folder).await;
     let table = json!({
         "BillingMode": "PAY_PER_REQUEST",
         "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
         "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     });
-    let created = call(world, "CreateTable", table).await;
-    assert!(created["TableDescription"].is_object(), "{created}");
+    until("the table", async || {
+        let created = call_at(&url, "CreateTable", table.clone()).await;
+        created.is_some_and(|it| it["TableDescription"].is_object())
+    })
+    .await;
 
     // A directory in place of the first shard's file makes each full backup fail after it has compared its cursor with a node.
-    let archive = world.folder.path().join("archive");
+    let archive = folder.join("archive");
     for (chain, full) in (1..=2).flat_map(|chain| (1..=100).map(move |full| (chain, full))) {
         let file = format!("keyspaces/dynamodb/{chain}/full/{full}-1/dynamodb-0000.rows");
         fs::create_dir_all(archive.join(file)).unwrap();
     }
-    let _backup = world.run(&format!(
-        "[[backup]]\nname = \"main\"\nto = \"file://{}\"\nkeyspaces = [\"dynamodb-catalog\", \"dynamodb\"]\n",
+    let sinks = format!(
+        "format = 1\nendpoints = {{ home = \"{endpoint}\" }}\n[[backup]]\nname = \"main\"\nto = \"file://{}\"\n\
+         keyspaces = [\"dynamodb-catalog\", \"dynamodb\"]\n",
         archive.display()
-    ));
-    world
-        .says("keyspace `dynamodb`: a full backup failed")
-        .await;
+    );
+    fs::write(folder.join("sinks.toml"), sinks).unwrap();
+    let log = folder.join("said");
+    let mut backup = sink(folder);
+    backup.args(["run", "sinks.toml"]).stderr(append_to(&log));
+    let _backup = Running(backup.spawn().unwrap());
+    until("a failed full backup", async || {
+        let said = fs::read_to_string(&log).unwrap();
+        said.contains("keyspace `dynamodb`: a full backup failed")
+    })
+    .await;
 
     let request = json!({"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": true}});
-    for node in 0..3 {
-        let url = url_at(world, 900 + node);
-        let mut reply = String::new();
-        until("the table at the node", async || {
-            let response = call_at(&url, "UpdateContinuousBackups", request.clone()).await;
-            reply = response.unwrap_or_default().to_string();
-            reply.contains("ContinuousBackups")
-        })
-        .await;
-        let expected = "no continuous backup is known to read keyspace `dynamodb`";
-        assert!(reply.contains(expected), "{reply}");
-    }
+    let reply = call_at(&url, "UpdateContinuousBackups", request).await;
+    let reply = reply.unwrap().to_string();
+    let expected = "no continuous backup is known to read keyspace `dynamodb`";
+    assert!(reply.contains(expected), "{reply}");
 }
