@@ -2,7 +2,6 @@
 
 import { performance } from "./clock.js";
 import type { Delivery, Failed } from "./consumer.js";
-import { invalid } from "./errors.js";
 import { execute } from "./execute.js";
 import { callOptions } from "./operations.js";
 import type { Router } from "./router.js";

@@ -4,7 +4,7 @@ import { Acks, ANSWER_DEFAULT_MS, ANSWER_MAX_MS, ANSWER_MIN_MS, leases } from ".
 import { asPartOf } from "./calls.js";
 import type { Start, StreamLevel } from "./changes.js";
 import { performance } from "./clock.js";
-import { HansaError, invalid, isTemporary } from "./errors.js";
+import { invalid, isTemporary } from "./errors.js";
 import { execute } from "./execute.js";
 import { checkOptions } from "./options.js";
 import { randomId } from "./request-ids.js";

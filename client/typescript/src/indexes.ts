@@ -2,7 +2,7 @@
 
 import { isUint8Array } from "node:util/types";
 
-import { HansaError, invalid } from "./errors.js";
+import { invalid } from "./errors.js";
 import type * as pb from "./generated/hansa/v1/kv_pb.js";
 import { isBufferJson } from "./json.js";
 import { exactOptions } from "./options.js";

@@ -9,7 +9,7 @@ import { isNativeError } from "node:util/types";
 import { ANSWER_MIN_MS, leases, type Acks, type Lease } from "./acks.js";
 import { clearInterval, nextTurn, performance, setInterval, sleep } from "./clock.js";
 import type { Delivery, Failed } from "./consumer.js";
-import { describe, HansaError, isTemporary } from "./errors.js";
+import { describe, isTemporary } from "./errors.js";
 import { jitter } from "./scope.js";
 import * as wire from "./wire.js";
 

@@ -15,7 +15,8 @@ import { connect, oneNode } from "./fake.js";
 import { eventually, failure, TIMEOUT } from "./support.js";
 
 const GRPC = { ":status": 200, "content-type": "application/grpc" };
-const hello = { case: "hello", value: { clusterId: "fake", node: "east-1", region: "east" } } as const;
+const identity = { clusterId: "fake", node: "east-1", region: "east", version: "0.5.0" };
+const hello = { case: "hello", value: identity } as const;
 const HELLO = frame(toBinary(PipeReplySchema, create(PipeReplySchema, { body: hello })));
 
 function frame(message: Uint8Array): Buffer {

@@ -30,7 +30,9 @@ def test_readers_continue_from_parent_shards_to_their_children(tmp_path):
         cluster.run("kv", "put", CATALOG, "table", json.dumps(stored), "--sort", table, "--level", "strong")
         # Any change makes the nodes load the definition again.
         eu.update_table(TableName=table, DeletionProtectionEnabled=True)
-        eventually(lambda: StreamReader(eu, streams, table).shards()[0]["ShardId"].endswith("-00000000"), "logged shards")
+        eventually(
+            lambda: StreamReader(eu, streams, table).shards()[0]["ShardId"].endswith("-00000000"), "logged shards"
+        )
         reader = StreamReader(eu, streams, table, limit=1000)
         parents = set(reader.iterators)
         for _ in range(2):
