@@ -169,7 +169,7 @@ check_sink() {
     local sink=$work/usr/bin/hansa-sink url=http://127.0.0.1:$port depends library said deadline=$((SECONDS + 120))
     depends=$(dpkg-deb --field "$work"/packages/*.deb Depends)
     [[ $depends = *librdkafka1* ]] || fail "the .deb does not depend on librdkafka: $depends"
-    for library in fjall delta_kernel rdkafka; do
+    for library in lsm-tree delta_kernel rdkafka; do
         grep -q "^  $library [0-9]" "$work/usr/share/doc/hansa/copyright" || fail "the license of $library is missing"
     done
     printf 'format = 1\nendpoints = { here = "%s" }\n[[backup]]\nname = "main"\nto = "file://%s"\nevery = "1s"\n' \
