@@ -2097,7 +2097,8 @@ pub mod pipe_reply {
     }
 }
 /// The handshake of a Pipe, which identifies the node.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Hello {
     /// The cluster ID.
     #[prost(string, tag = "1")]
@@ -2162,7 +2163,8 @@ pub struct Home {
 /// Unary calls return the same information in the gRPC status and its ErrorInfo and RetryInfo details.
 /// ErrorInfo has the reason, the domain `hansa`, and the metadata keys `applied`, `field`, `etag`
 /// (hexadecimal), `session_token` (hexadecimal) and `server_hlc` (decimal). Empty metadata is omitted.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Error {
     /// The numeric gRPC status code.
     #[prost(int32, tag = "1")]
@@ -2439,10 +2441,10 @@ pub mod kv_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The key-value service. Each operation is available as a unary call and as a message on `Pipe`, with the
     /// same requests and replies. `Pipe` uses about a tenth of the CPU.
     #[derive(Debug, Clone)]
@@ -2475,18 +2477,22 @@ pub mod kv_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> KvClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> KvClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             KvClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2526,14 +2532,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Get");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Get"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Get"));
             self.inner.unary(req, path, codec).await
         }
         /// Writes a register, or adds a sibling in a multi keyspace.
@@ -2541,14 +2551,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PutRequest>,
         ) -> std::result::Result<tonic::Response<super::PutReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Put");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Put"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Put"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a register or siblings. For a counter, cancels the increments that the write observes.
@@ -2556,14 +2570,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Delete");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Delete"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Delete"));
             self.inner.unary(req, path, codec).await
         }
         /// Extends the expiry of a register. It never restores a deleted row, and never overrides a put or a delete.
@@ -2571,14 +2589,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TouchRequest>,
         ) -> std::result::Result<tonic::Response<super::TouchReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Touch");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Touch"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Touch"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a whole partition key, set or map. Rows that are added concurrently survive.
@@ -2586,30 +2608,42 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClearRequest>,
         ) -> std::result::Result<tonic::Response<super::ClearReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Clear");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Clear"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Clear"));
             self.inner.unary(req, path, codec).await
         }
         /// Writes or deletes a register if a condition holds. Requires level strong or regional.
         pub async fn compare_and_set(
             &mut self,
             request: impl tonic::IntoRequest<super::CompareAndSetRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareAndSetReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CompareAndSetReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/CompareAndSet");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Kv/CompareAndSet",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "CompareAndSet"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "CompareAndSet"));
             self.inner.unary(req, path, codec).await
         }
         /// Updates a counter, quota, set, flag or distinct count.
@@ -2617,14 +2651,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateRequest>,
         ) -> std::result::Result<tonic::Response<super::UpdateReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Update");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Update"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Update"));
             self.inner.unary(req, path, codec).await
         }
         /// Changes several rows of one partition key atomically. Runs at level eventual or session. In a bundle
@@ -2633,14 +2671,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AtomicRequest>,
         ) -> std::result::Result<tonic::Response<super::AtomicReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Atomic");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Atomic"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Atomic"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads, checks and writes up to 100 registers in any keyspaces, all or nothing. Requires level strong or regional.
@@ -2649,14 +2691,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TransactRequest>,
         ) -> std::result::Result<tonic::Response<super::TransactReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Transact");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Transact"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Transact"));
             self.inner.unary(req, path, codec).await
         }
         /// Scans a keyspace or one partition key, page by page.
@@ -2664,14 +2710,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ScanRequest>,
         ) -> std::result::Result<tonic::Response<super::ScanReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Scan");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Scan"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Scan"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads several keys from one keyspace. Each key is read independently, so the result is not a snapshot.
@@ -2679,14 +2729,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::BatchGetRequest>,
         ) -> std::result::Result<tonic::Response<super::BatchGetReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/BatchGet");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "BatchGet"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "BatchGet"));
             self.inner.unary(req, path, codec).await
         }
         /// Makes up to 1000 independent writes to one keyspace, and returns a result for each. The batch is not atomic.
@@ -2694,15 +2748,22 @@ pub mod kv_client {
         pub async fn batch_write(
             &mut self,
             request: impl tonic::IntoRequest<super::BatchWriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::BatchWriteReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/BatchWrite");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "BatchWrite"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "BatchWrite"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the elements of one set, page by page.
@@ -2710,29 +2771,40 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MembersRequest>,
         ) -> std::result::Result<tonic::Response<super::MembersReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Members");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Members"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Members"));
             self.inner.unary(req, path, codec).await
         }
         /// Finds rows by fields of their values, page by page. See `docs/build/indexes.md`.
         pub async fn query_index(
             &mut self,
             request: impl tonic::IntoRequest<super::QueryIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueryIndexReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::QueryIndexReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/QueryIndex");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "QueryIndex"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "QueryIndex"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists, creates, verifies or drops the secondary indexes of a keyspace.
@@ -2740,14 +2812,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::IndexesRequest>,
         ) -> std::result::Result<tonic::Response<super::IndexesReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Indexes");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Indexes"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Indexes"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the changes to a keyspace since a cursor. If there are none, the call waits for one. Runs at
@@ -2756,14 +2832,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ChangesRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangesReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Changes");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Changes"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Changes"));
             self.inner.unary(req, path, codec).await
         }
         /// Pulls changes from a named consumer. The cluster stores the consumer's position and redelivers each
@@ -2772,14 +2852,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PullRequest>,
         ) -> std::result::Result<tonic::Response<super::PullReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Pull");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Pull"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Pull"));
             self.inner.unary(req, path, codec).await
         }
         /// Acknowledges pulled changes as done or failed. Send it to the node that delivered the changes. The call
@@ -2788,14 +2872,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AckRequest>,
         ) -> std::result::Result<tonic::Response<super::AckReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Ack");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Ack"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Ack"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists, creates, rewinds or deletes named consumers, or retries their dead letters.
@@ -2803,14 +2891,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ConsumersRequest>,
         ) -> std::result::Result<tonic::Response<super::ConsumersReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Consumers");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Consumers"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Consumers"));
             self.inner.unary(req, path, codec).await
         }
         /// Counts the elements that two sets have in common, without revealing the elements. Requires level eventual
@@ -2819,14 +2911,18 @@ pub mod kv_client {
             &mut self,
             request: impl tonic::IntoRequest<super::OverlapRequest>,
         ) -> std::result::Result<tonic::Response<super::OverlapReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Overlap");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Overlap"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Overlap"));
             self.inner.unary(req, path, codec).await
         }
         /// Carries any of the operations above over one long-lived stream. The client gives each request an ID, and
@@ -2855,14 +2951,18 @@ pub mod kv_client {
             tonic::Response<tonic::codec::Streaming<super::PipeReply>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Kv/Pipe");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Kv", "Pipe"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Kv", "Pipe"));
             self.inner.streaming(req, path, codec).await
         }
     }
@@ -2874,7 +2974,7 @@ pub mod kv_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with KvServer.
@@ -2883,7 +2983,8 @@ pub mod kv_server {
         /// Server streaming response type for the Pipe method.
         type PipeStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PipeReply, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Reads one register, counter, distinct-count estimate, row of siblings, or set element.
         async fn get(
@@ -2924,8 +3025,10 @@ pub mod kv_server {
         async fn compare_and_set(
             &self,
             request: tonic::Request<super::CompareAndSetRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareAndSetReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::CompareAndSetReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Updates a counter, quota, set, flag or distinct count.
@@ -2970,7 +3073,10 @@ pub mod kv_server {
         async fn batch_write(
             &self,
             request: tonic::Request<super::BatchWriteRequest>,
-        ) -> std::result::Result<tonic::Response<super::BatchWriteReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::BatchWriteReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the elements of one set, page by page.
@@ -2984,7 +3090,10 @@ pub mod kv_server {
         async fn query_index(
             &self,
             request: tonic::Request<super::QueryIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueryIndexReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::QueryIndexReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists, creates, verifies or drops the secondary indexes of a keyspace.
@@ -3055,7 +3164,10 @@ pub mod kv_server {
         async fn pipe(
             &self,
             request: tonic::Request<tonic::Streaming<super::PipeRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::PipeStream>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<Self::PipeStream>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -3082,7 +3194,10 @@ pub mod kv_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3137,15 +3252,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Get" => {
                     #[allow(non_camel_case_types)]
                     struct GetSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::GetRequest> for GetSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::GetRequest>
+                    for GetSvc<T> {
                         type Response = super::GetReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::GetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::get(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3174,15 +3295,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Put" => {
                     #[allow(non_camel_case_types)]
                     struct PutSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::PutRequest> for PutSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::PutRequest>
+                    for PutSvc<T> {
                         type Response = super::PutReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PutRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::put(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::put(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3211,15 +3338,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Delete" => {
                     #[allow(non_camel_case_types)]
                     struct DeleteSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::DeleteRequest> for DeleteSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::DeleteRequest>
+                    for DeleteSvc<T> {
                         type Response = super::DeleteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DeleteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::delete(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::delete(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3248,15 +3381,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Touch" => {
                     #[allow(non_camel_case_types)]
                     struct TouchSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::TouchRequest> for TouchSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::TouchRequest>
+                    for TouchSvc<T> {
                         type Response = super::TouchReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TouchRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::touch(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::touch(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3285,15 +3424,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Clear" => {
                     #[allow(non_camel_case_types)]
                     struct ClearSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ClearRequest> for ClearSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::ClearRequest>
+                    for ClearSvc<T> {
                         type Response = super::ClearReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ClearRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::clear(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::clear(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3322,16 +3467,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/CompareAndSet" => {
                     #[allow(non_camel_case_types)]
                     struct CompareAndSetSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::CompareAndSetRequest> for CompareAndSetSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::CompareAndSetRequest>
+                    for CompareAndSetSvc<T> {
                         type Response = super::CompareAndSetReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CompareAndSetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Kv>::compare_and_set(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::compare_and_set(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3360,15 +3510,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Update" => {
                     #[allow(non_camel_case_types)]
                     struct UpdateSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::UpdateRequest> for UpdateSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::UpdateRequest>
+                    for UpdateSvc<T> {
                         type Response = super::UpdateReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UpdateRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::update(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::update(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3397,15 +3553,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Atomic" => {
                     #[allow(non_camel_case_types)]
                     struct AtomicSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::AtomicRequest> for AtomicSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::AtomicRequest>
+                    for AtomicSvc<T> {
                         type Response = super::AtomicReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AtomicRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::atomic(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::atomic(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3434,15 +3596,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Transact" => {
                     #[allow(non_camel_case_types)]
                     struct TransactSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::TransactRequest> for TransactSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::TransactRequest>
+                    for TransactSvc<T> {
                         type Response = super::TransactReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransactRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::transact(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::transact(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3471,15 +3639,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Scan" => {
                     #[allow(non_camel_case_types)]
                     struct ScanSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ScanRequest> for ScanSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::ScanRequest>
+                    for ScanSvc<T> {
                         type Response = super::ScanReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ScanRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::scan(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::scan(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3508,15 +3682,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/BatchGet" => {
                     #[allow(non_camel_case_types)]
                     struct BatchGetSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::BatchGetRequest> for BatchGetSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::BatchGetRequest>
+                    for BatchGetSvc<T> {
                         type Response = super::BatchGetReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BatchGetRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::batch_get(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::batch_get(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3545,15 +3725,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/BatchWrite" => {
                     #[allow(non_camel_case_types)]
                     struct BatchWriteSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::BatchWriteRequest> for BatchWriteSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::BatchWriteRequest>
+                    for BatchWriteSvc<T> {
                         type Response = super::BatchWriteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BatchWriteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::batch_write(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::batch_write(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3582,15 +3768,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Members" => {
                     #[allow(non_camel_case_types)]
                     struct MembersSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::MembersRequest> for MembersSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::MembersRequest>
+                    for MembersSvc<T> {
                         type Response = super::MembersReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MembersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::members(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::members(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3619,15 +3811,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/QueryIndex" => {
                     #[allow(non_camel_case_types)]
                     struct QueryIndexSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::QueryIndexRequest> for QueryIndexSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::QueryIndexRequest>
+                    for QueryIndexSvc<T> {
                         type Response = super::QueryIndexReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::QueryIndexRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::query_index(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::query_index(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3656,15 +3854,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Indexes" => {
                     #[allow(non_camel_case_types)]
                     struct IndexesSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::IndexesRequest> for IndexesSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::IndexesRequest>
+                    for IndexesSvc<T> {
                         type Response = super::IndexesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::IndexesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::indexes(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::indexes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3693,15 +3897,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Changes" => {
                     #[allow(non_camel_case_types)]
                     struct ChangesSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ChangesRequest> for ChangesSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::ChangesRequest>
+                    for ChangesSvc<T> {
                         type Response = super::ChangesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::changes(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::changes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3730,15 +3940,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Pull" => {
                     #[allow(non_camel_case_types)]
                     struct PullSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::PullRequest> for PullSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::PullRequest>
+                    for PullSvc<T> {
                         type Response = super::PullReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PullRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::pull(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::pull(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3767,15 +3983,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Ack" => {
                     #[allow(non_camel_case_types)]
                     struct AckSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::AckRequest> for AckSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::AckRequest>
+                    for AckSvc<T> {
                         type Response = super::AckReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AckRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::ack(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::ack(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3804,15 +4026,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Consumers" => {
                     #[allow(non_camel_case_types)]
                     struct ConsumersSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::ConsumersRequest> for ConsumersSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::ConsumersRequest>
+                    for ConsumersSvc<T> {
                         type Response = super::ConsumersReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConsumersRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::consumers(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::consumers(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3841,15 +4069,21 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Overlap" => {
                     #[allow(non_camel_case_types)]
                     struct OverlapSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::UnaryService<super::OverlapRequest> for OverlapSvc<T> {
+                    impl<T: Kv> tonic::server::UnaryService<super::OverlapRequest>
+                    for OverlapSvc<T> {
                         type Response = super::OverlapReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::OverlapRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::overlap(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::overlap(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3878,17 +4112,22 @@ pub mod kv_server {
                 "/hansa.v1.Kv/Pipe" => {
                     #[allow(non_camel_case_types)]
                     struct PipeSvc<T: Kv>(pub Arc<T>);
-                    impl<T: Kv> tonic::server::StreamingService<super::PipeRequest> for PipeSvc<T> {
+                    impl<T: Kv> tonic::server::StreamingService<super::PipeRequest>
+                    for PipeSvc<T> {
                         type Response = super::PipeReply;
                         type ResponseStream = T::PipeStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::PipeRequest>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Kv>::pipe(&inner, request).await };
+                            let fut = async move {
+                                <T as Kv>::pipe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3914,19 +4153,25 @@ pub mod kv_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4542,7 +4787,8 @@ pub struct NodeInfo {
     pub zone: ::prost::alloc::string::String,
 }
 /// A keyspace in the topology.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceInfo {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
@@ -4607,7 +4853,8 @@ pub struct KeyspaceInfo {
 }
 /// The restore of a keyspace from its predecessor, which is a keyspace of another cluster or a lost keyspace of this one. It
 /// concerns only readers whose position is from the predecessor. For the keyspace's own readers, the restored rows are changes.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceRestore {
     /// Random, and different for each restore. A resumed restore keeps it.
     #[prost(fixed64, tag = "1")]
@@ -5432,10 +5679,10 @@ pub mod admin_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Reports a node's status, topology, digests and conflicts, and supports backups and maintenance. It also
     /// controls the network links of a demo. Except for ChangeKeyspaces, use the Cluster service to change the topology.
     #[derive(Debug, Clone)]
@@ -5476,13 +5723,14 @@ pub mod admin_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             AdminClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -5522,14 +5770,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Status");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Status"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Status"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the topology that the node is using.
@@ -5537,14 +5789,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::TopologyRequest>,
         ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Topology");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Topology"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Topology"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the node's metrics, as served at `/metrics`.
@@ -5552,14 +5808,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MetricsRequest>,
         ) -> std::result::Result<tonic::Response<super::MetricsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Metrics");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Metrics"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Metrics"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns digests of the node's data. Replicas that have applied the same writes have equal digests. The
@@ -5569,14 +5829,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DigestRequest>,
         ) -> std::result::Result<tonic::Response<super::DigestReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Digest");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Digest"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Digest"));
             self.inner.unary(req, path, codec).await
         }
         /// Cuts or heals the network links of a region. Only `hansa demo` supports this call; a regular node returns
@@ -5585,14 +5849,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetLinkRequest>,
         ) -> std::result::Result<tonic::Response<super::SetLinkReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/SetLink");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "SetLink"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "SetLink"));
             self.inner.unary(req, path, codec).await
         }
         /// Streams a point-in-time snapshot of one shard, including tombstones, for a backup. The shard is complete
@@ -5605,14 +5873,18 @@ pub mod admin_client {
             tonic::Response<tonic::codec::Streaming<super::ShardPage>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/ReadShard");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "ReadShard"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "ReadShard"));
             self.inner.server_streaming(req, path, codec).await
         }
         /// Returns the changes that were logged after a cursor, for a continuous backup. It reads the change stream at
@@ -5622,14 +5894,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ReadLogRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadLogReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/ReadLog");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "ReadLog"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "ReadLog"));
             self.inner.unary(req, path, codec).await
         }
         /// Merges a page from ReadShard into the existing data. The page can come from this cluster or another. The
@@ -5638,14 +5914,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MergePageRequest>,
         ) -> std::result::Result<tonic::Response<super::MergePageReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/MergePage");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "MergePage"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "MergePage"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads or replaces the record in which a restore to a time keeps its progress. The record is stored in the target
@@ -5653,13 +5933,22 @@ pub mod admin_client {
         pub async fn restore_progress(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreProgressReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgressReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/RestoreProgress");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/RestoreProgress",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "RestoreProgress"));
@@ -5669,12 +5958,22 @@ pub mod admin_client {
         pub async fn restore_rows(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreRowsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreRowsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreRowsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/RestoreRows");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/RestoreRows",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "RestoreRows"));
@@ -5686,14 +5985,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UndoRowsRequest>,
         ) -> std::result::Result<tonic::Response<super::UndoRowsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/UndoRows");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "UndoRows"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "UndoRows"));
             self.inner.unary(req, path, codec).await
         }
         /// Records that a keyspace is being restored in place of a lost one, or that this restore has ended. Call it before
@@ -5701,13 +6004,22 @@ pub mod admin_client {
         pub async fn record_restore(
             &mut self,
             request: impl tonic::IntoRequest<super::RecordRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordRestoreReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::RecordRestoreReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/RecordRestore");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/RecordRestore",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "RecordRestore"));
@@ -5720,14 +6032,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ConflictsRequest>,
         ) -> std::result::Result<tonic::Response<super::ConflictsReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Conflicts");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Conflicts"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Conflicts"));
             self.inner.unary(req, path, codec).await
         }
         /// Reports the progress of anti-entropy repair, and optionally starts a new pass. Repair compares the node's
@@ -5736,14 +6052,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RepairRequest>,
         ) -> std::result::Result<tonic::Response<super::RepairReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Repair");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Repair"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Repair"));
             self.inner.unary(req, path, codec).await
         }
         /// Reports the progress of a requested compaction, and optionally requests one. A compaction returns the disk
@@ -5752,14 +6072,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Compact");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Compact"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Compact"));
             self.inner.unary(req, path, codec).await
         }
         /// Evicts another region that will be down for a long time. The cluster then garbage-collects tombstones
@@ -5769,12 +6093,22 @@ pub mod admin_client {
         pub async fn evict_region(
             &mut self,
             request: impl tonic::IntoRequest<super::EvictRegionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EvictRegionReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::EvictRegionReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/EvictRegion");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/EvictRegion",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "EvictRegion"));
@@ -5786,13 +6120,22 @@ pub mod admin_client {
         pub async fn set_default_level(
             &mut self,
             request: impl tonic::IntoRequest<super::SetDefaultLevelRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetDefaultLevelReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SetDefaultLevelReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/SetDefaultLevel");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/SetDefaultLevel",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "SetDefaultLevel"));
@@ -5805,14 +6148,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DrainRequest>,
         ) -> std::result::Result<tonic::Response<super::DrainReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/Drain");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "Drain"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "Drain"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the keys that this node's clients request most often.
@@ -5820,14 +6167,18 @@ pub mod admin_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HotKeysRequest>,
         ) -> std::result::Result<tonic::Response<super::HotKeysReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/HotKeys");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Admin", "HotKeys"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Admin", "HotKeys"));
             self.inner.unary(req, path, codec).await
         }
         /// Confirms that the clocks of a majority of regions are right after they have jumped ahead. Cluster time moves
@@ -5837,12 +6188,22 @@ pub mod admin_client {
         pub async fn confirm_time(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmTimeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConfirmTimeReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTimeReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/ConfirmTime");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/ConfirmTime",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "ConfirmTime"));
@@ -5869,13 +6230,22 @@ pub mod admin_client {
         pub async fn change_keyspaces(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeKeyspacesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeKeyspacesReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeKeyspacesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Admin/ChangeKeyspaces");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Admin/ChangeKeyspaces",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Admin", "ChangeKeyspaces"));
@@ -5890,7 +6260,7 @@ pub mod admin_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.
@@ -5899,7 +6269,8 @@ pub mod admin_server {
         /// Server streaming response type for the ReadShard method.
         type ReadShardStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::ShardPage, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// Returns the node's view of itself and its peers. The data is at most about 100 ms old.
         async fn status(
@@ -5945,7 +6316,10 @@ pub mod admin_server {
         async fn read_shard(
             &self,
             request: tonic::Request<super::ReadShardRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ReadShardStream>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<Self::ReadShardStream>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the changes that were logged after a cursor, for a continuous backup. It reads the change stream at
@@ -5970,15 +6344,20 @@ pub mod admin_server {
         async fn restore_progress(
             &self,
             request: tonic::Request<super::RestoreProgressRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreProgressReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreProgressReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Writes rows, as they were at some time, to a new keyspace. Rows of erased subjects are left out.
         async fn restore_rows(
             &self,
             request: tonic::Request<super::RestoreRowsRequest>,
-        ) -> std::result::Result<tonic::Response<super::RestoreRowsReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreRowsReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Puts rows back as they were before a time window. A write after the window is never lost, even if it races
@@ -5994,8 +6373,10 @@ pub mod admin_server {
         async fn record_restore(
             &self,
             request: tonic::Request<super::RecordRestoreRequest>,
-        ) -> std::result::Result<tonic::Response<super::RecordRestoreReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::RecordRestoreReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the conflicts that this node has recorded, oldest first. A conflict is a register value that was
@@ -6030,7 +6411,10 @@ pub mod admin_server {
         async fn evict_region(
             &self,
             request: tonic::Request<super::EvictRegionRequest>,
-        ) -> std::result::Result<tonic::Response<super::EvictRegionReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::EvictRegionReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Sets a keyspace's default consistency level, overriding the topology file. Needs a majority of the
@@ -6039,8 +6423,10 @@ pub mod admin_server {
         async fn set_default_level(
             &self,
             request: tonic::Request<super::SetDefaultLevelRequest>,
-        ) -> std::result::Result<tonic::Response<super::SetDefaultLevelReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::SetDefaultLevelReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Drains the node so that clients fail over to other nodes. A drained node rejects client requests with
@@ -6066,7 +6452,10 @@ pub mod admin_server {
         async fn confirm_time(
             &self,
             request: tonic::Request<super::ConfirmTimeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ConfirmTimeReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmTimeReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Creates, drops and purges keyspaces and sets their TTLs, in one topology change that is applied completely or not
@@ -6090,8 +6479,10 @@ pub mod admin_server {
         async fn change_keyspaces(
             &self,
             request: tonic::Request<super::ChangeKeyspacesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ChangeKeyspacesReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeKeyspacesReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -6118,7 +6509,10 @@ pub mod admin_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -6173,15 +6567,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Status" => {
                     #[allow(non_camel_case_types)]
                     struct StatusSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::StatusRequest> for StatusSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::StatusRequest>
+                    for StatusSvc<T> {
                         type Response = super::StatusReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::status(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6210,15 +6610,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Topology" => {
                     #[allow(non_camel_case_types)]
                     struct TopologySvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::TopologyRequest> for TopologySvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::TopologyRequest>
+                    for TopologySvc<T> {
                         type Response = super::TopologyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TopologyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::topology(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::topology(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6247,15 +6653,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Metrics" => {
                     #[allow(non_camel_case_types)]
                     struct MetricsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MetricsRequest> for MetricsSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::MetricsRequest>
+                    for MetricsSvc<T> {
                         type Response = super::MetricsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MetricsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::metrics(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::metrics(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6284,15 +6696,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Digest" => {
                     #[allow(non_camel_case_types)]
                     struct DigestSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::DigestRequest> for DigestSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::DigestRequest>
+                    for DigestSvc<T> {
                         type Response = super::DigestReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DigestRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::digest(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::digest(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6321,15 +6739,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/SetLink" => {
                     #[allow(non_camel_case_types)]
                     struct SetLinkSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SetLinkRequest> for SetLinkSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::SetLinkRequest>
+                    for SetLinkSvc<T> {
                         type Response = super::SetLinkReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetLinkRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::set_link(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::set_link(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6358,18 +6782,24 @@ pub mod admin_server {
                 "/hansa.v1.Admin/ReadShard" => {
                     #[allow(non_camel_case_types)]
                     struct ReadShardSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::ServerStreamingService<super::ReadShardRequest> for ReadShardSvc<T> {
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<super::ReadShardRequest>
+                    for ReadShardSvc<T> {
                         type Response = super::ShardPage;
                         type ResponseStream = T::ReadShardStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReadShardRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::read_shard(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::read_shard(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6398,15 +6828,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/ReadLog" => {
                     #[allow(non_camel_case_types)]
                     struct ReadLogSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ReadLogRequest> for ReadLogSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::ReadLogRequest>
+                    for ReadLogSvc<T> {
                         type Response = super::ReadLogReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReadLogRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::read_log(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::read_log(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6435,16 +6871,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/MergePage" => {
                     #[allow(non_camel_case_types)]
                     struct MergePageSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::MergePageRequest> for MergePageSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::MergePageRequest>
+                    for MergePageSvc<T> {
                         type Response = super::MergePageReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MergePageRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::merge_page(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::merge_page(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6473,11 +6914,15 @@ pub mod admin_server {
                 "/hansa.v1.Admin/RestoreProgress" => {
                     #[allow(non_camel_case_types)]
                     struct RestoreProgressSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RestoreProgressRequest>
-                        for RestoreProgressSvc<T>
-                    {
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RestoreProgressRequest>
+                    for RestoreProgressSvc<T> {
                         type Response = super::RestoreProgressReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestoreProgressRequest>,
@@ -6514,16 +6959,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/RestoreRows" => {
                     #[allow(non_camel_case_types)]
                     struct RestoreRowsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RestoreRowsRequest> for RestoreRowsSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::RestoreRowsRequest>
+                    for RestoreRowsSvc<T> {
                         type Response = super::RestoreRowsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RestoreRowsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::restore_rows(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::restore_rows(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6552,15 +7002,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/UndoRows" => {
                     #[allow(non_camel_case_types)]
                     struct UndoRowsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::UndoRowsRequest> for UndoRowsSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::UndoRowsRequest>
+                    for UndoRowsSvc<T> {
                         type Response = super::UndoRowsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UndoRowsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::undo_rows(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::undo_rows(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6589,16 +7045,23 @@ pub mod admin_server {
                 "/hansa.v1.Admin/RecordRestore" => {
                     #[allow(non_camel_case_types)]
                     struct RecordRestoreSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RecordRestoreRequest> for RecordRestoreSvc<T> {
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RecordRestoreRequest>
+                    for RecordRestoreSvc<T> {
                         type Response = super::RecordRestoreReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RecordRestoreRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::record_restore(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::record_restore(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6627,15 +7090,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Conflicts" => {
                     #[allow(non_camel_case_types)]
                     struct ConflictsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ConflictsRequest> for ConflictsSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::ConflictsRequest>
+                    for ConflictsSvc<T> {
                         type Response = super::ConflictsReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConflictsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::conflicts(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::conflicts(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6664,15 +7133,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Repair" => {
                     #[allow(non_camel_case_types)]
                     struct RepairSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::RepairRequest> for RepairSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::RepairRequest>
+                    for RepairSvc<T> {
                         type Response = super::RepairReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::RepairRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::repair(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::repair(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6701,15 +7176,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Compact" => {
                     #[allow(non_camel_case_types)]
                     struct CompactSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::CompactRequest> for CompactSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::CompactRequest>
+                    for CompactSvc<T> {
                         type Response = super::CompactReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CompactRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::compact(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::compact(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6738,16 +7219,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/EvictRegion" => {
                     #[allow(non_camel_case_types)]
                     struct EvictRegionSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::EvictRegionRequest> for EvictRegionSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::EvictRegionRequest>
+                    for EvictRegionSvc<T> {
                         type Response = super::EvictRegionReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EvictRegionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::evict_region(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::evict_region(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6776,11 +7262,15 @@ pub mod admin_server {
                 "/hansa.v1.Admin/SetDefaultLevel" => {
                     #[allow(non_camel_case_types)]
                     struct SetDefaultLevelSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SetDefaultLevelRequest>
-                        for SetDefaultLevelSvc<T>
-                    {
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetDefaultLevelRequest>
+                    for SetDefaultLevelSvc<T> {
                         type Response = super::SetDefaultLevelReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetDefaultLevelRequest>,
@@ -6817,15 +7307,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/Drain" => {
                     #[allow(non_camel_case_types)]
                     struct DrainSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::DrainRequest> for DrainSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::DrainRequest>
+                    for DrainSvc<T> {
                         type Response = super::DrainReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DrainRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::drain(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::drain(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6854,15 +7350,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/HotKeys" => {
                     #[allow(non_camel_case_types)]
                     struct HotKeysSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::HotKeysRequest> for HotKeysSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::HotKeysRequest>
+                    for HotKeysSvc<T> {
                         type Response = super::HotKeysReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HotKeysRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Admin>::hot_keys(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::hot_keys(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6891,16 +7393,21 @@ pub mod admin_server {
                 "/hansa.v1.Admin/ConfirmTime" => {
                     #[allow(non_camel_case_types)]
                     struct ConfirmTimeSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ConfirmTimeRequest> for ConfirmTimeSvc<T> {
+                    impl<T: Admin> tonic::server::UnaryService<super::ConfirmTimeRequest>
+                    for ConfirmTimeSvc<T> {
                         type Response = super::ConfirmTimeReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ConfirmTimeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Admin>::confirm_time(&inner, request).await };
+                            let fut = async move {
+                                <T as Admin>::confirm_time(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -6929,11 +7436,15 @@ pub mod admin_server {
                 "/hansa.v1.Admin/ChangeKeyspaces" => {
                     #[allow(non_camel_case_types)]
                     struct ChangeKeyspacesSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ChangeKeyspacesRequest>
-                        for ChangeKeyspacesSvc<T>
-                    {
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ChangeKeyspacesRequest>
+                    for ChangeKeyspacesSvc<T> {
                         type Response = super::ChangeKeyspacesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ChangeKeyspacesRequest>,
@@ -6967,19 +7478,25 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -7384,10 +7901,10 @@ pub mod cluster_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Checks the cluster's health and changes its topology.
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
@@ -7427,13 +7944,14 @@ pub mod cluster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -7481,13 +7999,22 @@ pub mod cluster_client {
         pub async fn apply_topology(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyTopologyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyTopologyReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/ApplyTopology");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Cluster/ApplyTopology",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Cluster", "ApplyTopology"));
@@ -7500,14 +8027,18 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::TopologyReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Join");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Cluster", "Join"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Join"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the cluster's health, by the rules of `hansa check`, and a report for each node. The receiving node
@@ -7516,14 +8047,18 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CheckRequest>,
         ) -> std::result::Result<tonic::Response<super::CheckReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Cluster/Check");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Cluster", "Check"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Cluster", "Check"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -7535,7 +8070,7 @@ pub mod cluster_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -7554,8 +8089,10 @@ pub mod cluster_server {
         async fn apply_topology(
             &self,
             request: tonic::Request<super::ApplyTopologyRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApplyTopologyReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyTopologyReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Announces that a node is waiting to join, and returns the topology. The receiving node lists the new node
@@ -7598,7 +8135,10 @@ pub mod cluster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -7653,9 +8193,15 @@ pub mod cluster_server {
                 "/hansa.v1.Cluster/ApplyTopology" => {
                     #[allow(non_camel_case_types)]
                     struct ApplyTopologySvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::ApplyTopologyRequest> for ApplyTopologySvc<T> {
+                    impl<
+                        T: Cluster,
+                    > tonic::server::UnaryService<super::ApplyTopologyRequest>
+                    for ApplyTopologySvc<T> {
                         type Response = super::ApplyTopologyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ApplyTopologyRequest>,
@@ -7692,15 +8238,21 @@ pub mod cluster_server {
                 "/hansa.v1.Cluster/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::TopologyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cluster>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7729,15 +8281,21 @@ pub mod cluster_server {
                 "/hansa.v1.Cluster/Check" => {
                     #[allow(non_camel_case_types)]
                     struct CheckSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::CheckRequest> for CheckSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::CheckRequest>
+                    for CheckSvc<T> {
                         type Response = super::CheckReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CheckRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cluster>::check(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::check(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -7763,19 +8321,25 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -9548,10 +10112,10 @@ pub mod peer_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// The connection between two nodes.
     #[derive(Debug, Clone)]
     pub struct PeerClient<T> {
@@ -9583,18 +10147,22 @@ pub mod peer_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> PeerClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PeerClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             PeerClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -9638,29 +10206,40 @@ pub mod peer_client {
             tonic::Response<tonic::codec::Streaming<super::PeerFrame>>,
             tonic::Status,
         > {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Link");
             let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Link"));
             self.inner.streaming(req, path, codec).await
         }
         /// Returns the changes of some shards to a node that lacks those shards or a part of their history.
         pub async fn changes(
             &mut self,
             request: impl tonic::IntoRequest<super::PeerChangesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerChangesReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Changes");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Peer", "Changes"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Changes"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the node's status and resources to another node that serves `Cluster.Check`.
@@ -9668,45 +10247,64 @@ pub mod peer_client {
             &mut self,
             request: impl tonic::IntoRequest<super::PeerReportRequest>,
         ) -> std::result::Result<tonic::Response<super::NodeReport>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Report");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Peer", "Report"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Report"));
             self.inner.unary(req, path, codec).await
         }
         /// Briefly stops new transactions in keyspaces that the caller is about to purge.
         pub async fn quiesce(
             &mut self,
             request: impl tonic::IntoRequest<super::PeerQuiesceRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerQuiesceReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PeerQuiesceReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Quiesce");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Peer", "Quiesce"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Quiesce"));
             self.inner.unary(req, path, codec).await
         }
         /// Compares one page of the node's index entries with its rows, for another node that serves `Kv.Indexes`.
         pub async fn verify_index(
             &mut self,
             request: impl tonic::IntoRequest<super::PeerVerifyIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerVerifyIndexReply>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PeerVerifyIndexReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/VerifyIndex");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Peer/VerifyIndex",
+            );
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Peer", "VerifyIndex"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "VerifyIndex"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -9718,7 +10316,7 @@ pub mod peer_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
@@ -9727,21 +10325,28 @@ pub mod peer_server {
         /// Server streaming response type for the Link method.
         type LinkStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::PeerFrame, tonic::Status>,
-            > + std::marker::Send
+            >
+            + std::marker::Send
             + 'static;
         /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
         /// `hello`, and sends nothing else except `closing` when it shuts down.
         async fn link(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
-        ) -> std::result::Result<tonic::Response<Self::LinkStream>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<Self::LinkStream>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the changes of some shards to a node that lacks those shards or a part of their history.
         async fn changes(
             &self,
             request: tonic::Request<super::PeerChangesRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerChangesReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::PeerChangesReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the node's status and resources to another node that serves `Cluster.Check`.
@@ -9755,15 +10360,20 @@ pub mod peer_server {
         async fn quiesce(
             &self,
             request: tonic::Request<super::PeerQuiesceRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerQuiesceReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::PeerQuiesceReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Compares one page of the node's index entries with its rows, for another node that serves `Kv.Indexes`.
         async fn verify_index(
             &self,
             request: tonic::Request<super::PeerVerifyIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::PeerVerifyIndexReply>, tonic::Status>
-        {
+        ) -> std::result::Result<
+            tonic::Response<super::PeerVerifyIndexReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
@@ -9789,7 +10399,10 @@ pub mod peer_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -9844,17 +10457,22 @@ pub mod peer_server {
                 "/hansa.v1.Peer/Link" => {
                     #[allow(non_camel_case_types)]
                     struct LinkSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::PeerFrame> for LinkSvc<T> {
+                    impl<T: Peer> tonic::server::StreamingService<super::PeerFrame>
+                    for LinkSvc<T> {
                         type Response = super::PeerFrame;
                         type ResponseStream = T::LinkStream;
-                        type Future =
-                            BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::link(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::link(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9883,15 +10501,21 @@ pub mod peer_server {
                 "/hansa.v1.Peer/Changes" => {
                     #[allow(non_camel_case_types)]
                     struct ChangesSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PeerChangesRequest> for ChangesSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerChangesRequest>
+                    for ChangesSvc<T> {
                         type Response = super::PeerChangesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PeerChangesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::changes(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::changes(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9920,15 +10544,21 @@ pub mod peer_server {
                 "/hansa.v1.Peer/Report" => {
                     #[allow(non_camel_case_types)]
                     struct ReportSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PeerReportRequest> for ReportSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerReportRequest>
+                    for ReportSvc<T> {
                         type Response = super::NodeReport;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PeerReportRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::report(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::report(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9957,15 +10587,21 @@ pub mod peer_server {
                 "/hansa.v1.Peer/Quiesce" => {
                     #[allow(non_camel_case_types)]
                     struct QuiesceSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PeerQuiesceRequest> for QuiesceSvc<T> {
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerQuiesceRequest>
+                    for QuiesceSvc<T> {
                         type Response = super::PeerQuiesceReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PeerQuiesceRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Peer>::quiesce(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::quiesce(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -9994,16 +10630,23 @@ pub mod peer_server {
                 "/hansa.v1.Peer/VerifyIndex" => {
                     #[allow(non_camel_case_types)]
                     struct VerifyIndexSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::PeerVerifyIndexRequest> for VerifyIndexSvc<T> {
+                    impl<
+                        T: Peer,
+                    > tonic::server::UnaryService<super::PeerVerifyIndexRequest>
+                    for VerifyIndexSvc<T> {
                         type Response = super::PeerVerifyIndexReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PeerVerifyIndexRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Peer>::verify_index(&inner, request).await };
+                            let fut = async move {
+                                <T as Peer>::verify_index(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10029,19 +10672,25 @@ pub mod peer_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -10291,10 +10940,10 @@ pub mod security_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Security administration, served on the client port. Each method's comment names the permission that it
     /// requires.
     #[derive(Debug, Clone)]
@@ -10335,13 +10984,14 @@ pub mod security_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SecurityClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -10381,14 +11031,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AccessRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Access");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Security", "Access"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Access"));
             self.inner.unary(req, path, codec).await
         }
         /// Replaces the access rules. Needs a majority of the regions that hold the cluster's first keyspace. Other
@@ -10397,11 +11051,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::SetAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/SetAccess");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Security/SetAccess",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Security", "SetAccess"));
@@ -10413,11 +11074,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ResidencyRequest>,
         ) -> std::result::Result<tonic::Response<super::ResidencyReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Residency");
+            let path = http::uri::PathAndQuery::from_static(
+                "/hansa.v1.Security/Residency",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("hansa.v1.Security", "Residency"));
@@ -10429,14 +11097,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AuditRequest>,
         ) -> std::result::Result<tonic::Response<super::AuditReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Audit");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Security", "Audit"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Audit"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the data keys that encrypt this node's store, and optionally rotates them first. Listing requires
@@ -10445,14 +11117,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::KeysRequest>,
         ) -> std::result::Result<tonic::Response<super::KeysReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Keys");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Security", "Keys"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Keys"));
             self.inner.unary(req, path, codec).await
         }
         /// Runs one step of erasing a data subject. Call it on a node in one of the subject's home regions. Each
@@ -10461,14 +11137,18 @@ pub mod security_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EraseRequest>,
         ) -> std::result::Result<tonic::Response<super::EraseReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Security/Erase");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Security", "Erase"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Security", "Erase"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -10480,7 +11160,7 @@ pub mod security_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SecurityServer.
@@ -10557,7 +11237,10 @@ pub mod security_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -10612,15 +11295,21 @@ pub mod security_server {
                 "/hansa.v1.Security/Access" => {
                     #[allow(non_camel_case_types)]
                     struct AccessSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::AccessRequest> for AccessSvc<T> {
+                    impl<T: Security> tonic::server::UnaryService<super::AccessRequest>
+                    for AccessSvc<T> {
                         type Response = super::AccessReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AccessRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Security>::access(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::access(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10649,16 +11338,23 @@ pub mod security_server {
                 "/hansa.v1.Security/SetAccess" => {
                     #[allow(non_camel_case_types)]
                     struct SetAccessSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::SetAccessRequest> for SetAccessSvc<T> {
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::SetAccessRequest>
+                    for SetAccessSvc<T> {
                         type Response = super::AccessReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SetAccessRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Security>::set_access(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::set_access(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10687,16 +11383,23 @@ pub mod security_server {
                 "/hansa.v1.Security/Residency" => {
                     #[allow(non_camel_case_types)]
                     struct ResidencySvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::ResidencyRequest> for ResidencySvc<T> {
+                    impl<
+                        T: Security,
+                    > tonic::server::UnaryService<super::ResidencyRequest>
+                    for ResidencySvc<T> {
                         type Response = super::ResidencyReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResidencyRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Security>::residency(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::residency(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10725,15 +11428,21 @@ pub mod security_server {
                 "/hansa.v1.Security/Audit" => {
                     #[allow(non_camel_case_types)]
                     struct AuditSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::AuditRequest> for AuditSvc<T> {
+                    impl<T: Security> tonic::server::UnaryService<super::AuditRequest>
+                    for AuditSvc<T> {
                         type Response = super::AuditReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuditRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Security>::audit(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::audit(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10762,15 +11471,21 @@ pub mod security_server {
                 "/hansa.v1.Security/Keys" => {
                     #[allow(non_camel_case_types)]
                     struct KeysSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::KeysRequest> for KeysSvc<T> {
+                    impl<T: Security> tonic::server::UnaryService<super::KeysRequest>
+                    for KeysSvc<T> {
                         type Response = super::KeysReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::KeysRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Security>::keys(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::keys(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10799,15 +11514,21 @@ pub mod security_server {
                 "/hansa.v1.Security/Erase" => {
                     #[allow(non_camel_case_types)]
                     struct EraseSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::EraseRequest> for EraseSvc<T> {
+                    impl<T: Security> tonic::server::UnaryService<super::EraseRequest>
+                    for EraseSvc<T> {
                         type Response = super::EraseReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EraseRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Security>::erase(&inner, request).await };
+                            let fut = async move {
+                                <T as Security>::erase(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -10833,19 +11554,25 @@ pub mod security_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -10903,7 +11630,8 @@ pub struct SitePrefix {
     pub prefix: ::prost::bytes::Bytes,
 }
 /// Identifies a hub's keyspace. Times are in Unix milliseconds.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HubKeyspace {
     /// Differs for each cluster, and for each keyspace that it has had under this name. Never 0.
     #[prost(fixed64, tag = "1")]
@@ -10949,7 +11677,8 @@ pub struct EarlierHubRestore {
     pub finished_ms: u64,
 }
 /// The part of one keyspace that a site downloads or uploads.
-#[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
+#[derive(Eq, Hash)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyspaceLink {
     /// The keyspace's name, which is the same at the hub and at the site.
     #[prost(string, tag = "1")]
@@ -11339,10 +12068,10 @@ pub mod sites_client {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Links edge sites to this cluster.
     #[derive(Debug, Clone)]
     pub struct SitesClient<T> {
@@ -11382,13 +12111,14 @@ pub mod sites_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             SitesClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -11427,15 +12157,22 @@ pub mod sites_client {
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeSiteRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeSiteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeSiteReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Describe");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Sites", "Describe"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Describe"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the rows under a prefix, and then their changes. Requires a `download` grant for the prefix.
@@ -11443,14 +12180,18 @@ pub mod sites_client {
             &mut self,
             request: impl tonic::IntoRequest<super::DownloadRequest>,
         ) -> std::result::Result<tonic::Response<super::DownloadReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Download");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Sites", "Download"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Download"));
             self.inner.unary(req, path, codec).await
         }
         /// Applies a page of a site's writes at most once, and records the contact. It needs a majority of regions, and an
@@ -11459,14 +12200,18 @@ pub mod sites_client {
             &mut self,
             request: impl tonic::IntoRequest<super::UploadRequest>,
         ) -> std::result::Result<tonic::Response<super::UploadReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Upload");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Sites", "Upload"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Upload"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the sites of this cluster and, if this cluster is a site, the state of its link. Requires `status`.
@@ -11474,14 +12219,18 @@ pub mod sites_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ListSitesRequest>,
         ) -> std::result::Result<tonic::Response<super::ListSitesReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/List");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Sites", "List"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "List"));
             self.inner.unary(req, path, codec).await
         }
         /// Allows one new data directory to replace that of a site. Until it connects, the old one keeps working.
@@ -11490,14 +12239,18 @@ pub mod sites_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ResetSiteRequest>,
         ) -> std::result::Result<tonic::Response<super::ResetSiteReply>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static("/hansa.v1.Sites/Reset");
             let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("hansa.v1.Sites", "Reset"));
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Sites", "Reset"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -11509,7 +12262,7 @@ pub mod sites_server {
         dead_code,
         missing_docs,
         clippy::wildcard_imports,
-        clippy::let_unit_value
+        clippy::let_unit_value,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with SitesServer.
@@ -11519,7 +12272,10 @@ pub mod sites_server {
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeSiteRequest>,
-        ) -> std::result::Result<tonic::Response<super::DescribeSiteReply>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeSiteReply>,
+            tonic::Status,
+        > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the rows under a prefix, and then their changes. Requires a `download` grant for the prefix.
@@ -11575,7 +12331,10 @@ pub mod sites_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -11630,15 +12389,23 @@ pub mod sites_server {
                 "/hansa.v1.Sites/Describe" => {
                     #[allow(non_camel_case_types)]
                     struct DescribeSvc<T: Sites>(pub Arc<T>);
-                    impl<T: Sites> tonic::server::UnaryService<super::DescribeSiteRequest> for DescribeSvc<T> {
+                    impl<
+                        T: Sites,
+                    > tonic::server::UnaryService<super::DescribeSiteRequest>
+                    for DescribeSvc<T> {
                         type Response = super::DescribeSiteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DescribeSiteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Sites>::describe(&inner, request).await };
+                            let fut = async move {
+                                <T as Sites>::describe(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11667,15 +12434,21 @@ pub mod sites_server {
                 "/hansa.v1.Sites/Download" => {
                     #[allow(non_camel_case_types)]
                     struct DownloadSvc<T: Sites>(pub Arc<T>);
-                    impl<T: Sites> tonic::server::UnaryService<super::DownloadRequest> for DownloadSvc<T> {
+                    impl<T: Sites> tonic::server::UnaryService<super::DownloadRequest>
+                    for DownloadSvc<T> {
                         type Response = super::DownloadReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::DownloadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Sites>::download(&inner, request).await };
+                            let fut = async move {
+                                <T as Sites>::download(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11704,15 +12477,21 @@ pub mod sites_server {
                 "/hansa.v1.Sites/Upload" => {
                     #[allow(non_camel_case_types)]
                     struct UploadSvc<T: Sites>(pub Arc<T>);
-                    impl<T: Sites> tonic::server::UnaryService<super::UploadRequest> for UploadSvc<T> {
+                    impl<T: Sites> tonic::server::UnaryService<super::UploadRequest>
+                    for UploadSvc<T> {
                         type Response = super::UploadReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::UploadRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Sites>::upload(&inner, request).await };
+                            let fut = async move {
+                                <T as Sites>::upload(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11741,15 +12520,21 @@ pub mod sites_server {
                 "/hansa.v1.Sites/List" => {
                     #[allow(non_camel_case_types)]
                     struct ListSvc<T: Sites>(pub Arc<T>);
-                    impl<T: Sites> tonic::server::UnaryService<super::ListSitesRequest> for ListSvc<T> {
+                    impl<T: Sites> tonic::server::UnaryService<super::ListSitesRequest>
+                    for ListSvc<T> {
                         type Response = super::ListSitesReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ListSitesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Sites>::list(&inner, request).await };
+                            let fut = async move {
+                                <T as Sites>::list(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11778,15 +12563,21 @@ pub mod sites_server {
                 "/hansa.v1.Sites/Reset" => {
                     #[allow(non_camel_case_types)]
                     struct ResetSvc<T: Sites>(pub Arc<T>);
-                    impl<T: Sites> tonic::server::UnaryService<super::ResetSiteRequest> for ResetSvc<T> {
+                    impl<T: Sites> tonic::server::UnaryService<super::ResetSiteRequest>
+                    for ResetSvc<T> {
                         type Response = super::ResetSiteReply;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ResetSiteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Sites>::reset(&inner, request).await };
+                            let fut = async move {
+                                <T as Sites>::reset(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -11812,19 +12603,25 @@ pub mod sites_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
