@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::configuration::{Configuration, Proposal};
+use crate::flow::LinkReport;
 use crate::index::IndexList;
 use crate::key::{KeyspaceId, NodeId, OpId, RegionId, Row, ShardId};
 use crate::limits::batches::BatchSizes;
@@ -37,6 +38,8 @@ pub enum Event {
     LinkUp(NodeId),
     /// The connection to a peer was lost.
     LinkDown(NodeId),
+    /// A busy link to or from a peer has made progress.
+    LinkBusy(NodeId, LinkReport),
     /// The time requested by the last [`crate::effect::Effect::Wake`] has arrived.
     Tick,
     /// Run a background task that an earlier step returned. The effect is the same as if the task's timer had fired only now.

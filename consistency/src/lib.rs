@@ -45,6 +45,7 @@
 //! | [`request`], [`message`] | Client requests and their replies; messages between nodes |
 //! | [`event`], [`effect`], [`task`] | The inputs and outputs of a step |
 //! | [`durability`] | When messages and replies may leave the node |
+//! | [`flow`] | The order and the rate at which messages are sent to a peer |
 //! | [`port`] | The interface to storage |
 //! | [`replica`] | The state machine, which combines the other modules |
 //! | [`changes`] | Change streams, which read the replication logs |
@@ -82,6 +83,7 @@ pub mod durability;
 pub mod effect;
 pub mod event;
 pub mod eviction;
+pub mod flow;
 mod found;
 pub mod gap;
 pub mod index;

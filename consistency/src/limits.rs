@@ -26,6 +26,7 @@
 pub(crate) mod batches;
 pub(crate) mod caps;
 mod fixed;
+pub mod flow;
 pub(crate) mod indexes;
 pub(crate) mod transactions;
 

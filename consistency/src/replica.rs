@@ -199,6 +199,8 @@ enum Timer {
     Locked(JobId),
     /// The finish of a transaction has waited long enough for another operation on its row.
     Deferred(Row, JobId),
+    /// A strong write has waited for saturated links for half of its time.
+    Saturated(JobId),
     /// Searches for intents whose transactions need recovery.
     Intents,
     /// Checks whether the logs of any writer in this region need a seal, which is a decision about where those logs end.

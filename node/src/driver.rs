@@ -127,6 +127,7 @@ use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::{Configuration, Proposal};
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
+use hansa_consistency::flow::LinkReport;
 use hansa_consistency::eviction::Eviction;
 use hansa_consistency::gap::Gap;
 use hansa_consistency::key::{NodeId, OpId, RegionId, ShardId};
@@ -550,6 +551,11 @@ impl DriverHandle {
     /// Reports that the connection to a peer was lost.
     pub(crate) fn link_down(&self, node: NodeId) {
         self.mailbox.put(Mail::Event(Event::LinkDown(node)));
+    }
+
+    /// Reports the progress of a busy link to or from a peer.
+    pub(crate) fn link_busy(&self, node: NodeId, report: LinkReport) {
+        self.mailbox.put(Mail::Event(Event::LinkBusy(node, report)));
     }
 
     /// From now on, makes the replica reject the client requests that peers forward to it.

@@ -106,6 +106,7 @@ impl Greeting {
             topology_epoch: names.epoch(),
             topology_digest: names.digest().to_be_bytes().to_vec().into(),
             layout: names.layout().to_vec(),
+            acknowledges: true,
             configuration: names
                 .configuration()
                 .map(Encode::to_record)

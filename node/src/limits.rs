@@ -355,11 +355,8 @@ pub const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// [`RECONNECT_PAUSE_MAX`] and a handshake between regions.
 pub(crate) const NEW_CLUSTER_AFTER: Duration = Duration::from_secs(4);
 
-/// Messages waiting for one peer's link; more are dropped and counted, which the core tolerates.
-pub(crate) const OUTBOX_MESSAGES_MAX: usize = 4096;
-
-/// The approximate bytes that may wait for one peer's link. Further messages are dropped and counted.
-pub(crate) const OUTBOX_BYTES_MAX: usize = 32 << 20;
+/// The most messages that a node accepts in a shared frame.
+pub(crate) const PACKED_MESSAGES_MAX: usize = 4096;
 
 /// The bytes at the start of a page of rows that show whether compressing the page is worthwhile. They cover several typical rows.
 pub(crate) const PACKED_ROWS_SAMPLE_BYTES: usize = 16 << 10;

@@ -317,6 +317,11 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
+    /// Counts the bytes of a frame whose messages are counted separately.
+    pub(crate) fn count_bytes(&self, bytes: usize) {
+        self.bytes.inc_by(bytes as u64);
+    }
+
     /// Counts a message of this kind. `bytes` is its encoded length.
     pub(crate) fn count(&mut self, kind: &'static str, bytes: usize) {
         self.bytes.inc_by(bytes as u64);

@@ -6,7 +6,7 @@
 //! [`RECONNECT_PAUSE_MAX`](crate::limits::RECONNECT_PAUSE_MAX).
 //!
 //! Sending never blocks the *driver*, the thread that runs the core, and delivery is not guaranteed, because the core tolerates message
-//! loss. Each link has a bounded queue, its *outbox*. Messages that do not fit are dropped and counted. A message that exceeds the wire's
+//! loss. Each link has a bounded queue, its *outbox*, which the core's flow control drains. Messages that do not fit are dropped and counted. A message that exceeds the wire's
 //! size limit would break the link after every reconnection, so it is measured first, and then dropped, counted and logged with its kind.
 //!
 //! # Reading order
@@ -14,11 +14,13 @@
 //! 1. This file: the set of links, and the outboxes through which the driver sends.
 //! 2. `peers/outbox.rs`: the queue for one peer.
 //! 3. `peers/link.rs`: the sending end of a link.
-//! 4. `peers/inbound.rs`: the receiving end of a link.
-//! 5. `peers/packed_rows.rs`: the form in which pages of rows are sent.
-//! 6. `peers/trips.rs`: periodic reports of round-trip times.
-//! 7. `peers/migration.rs`: the check for peers of an old stored format.
+//! 4. `peers/frames.rs`: turning queued messages into frames, and assembling the parts of large ones.
+//! 5. `peers/inbound.rs`: the receiving end of a link.
+//! 6. `peers/packed_rows.rs`: the form in which pages of rows are sent.
+//! 7. `peers/trips.rs`: periodic reports of round-trip times.
+//! 8. `peers/migration.rs`: the check for peers of an old stored format.
 
+mod frames;
 pub(crate) mod inbound;
 mod link;
 pub(crate) mod migration;
@@ -32,10 +34,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use hansa_consistency::configuration::Stage;
+use hansa_consistency::flow::Label;
 use hansa_consistency::key::NodeId;
 use hansa_consistency::message::{DetachedRequestIds, Envelope};
-use hansa_proto::v1::{PeerFrame, peer_frame};
-use prost::Message as _;
+use hansa_proto::v1::peer_frame::Body;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -57,6 +59,9 @@ use crate::wire::{Packable, encode_envelope};
 /// How long links stay open after a rolled-back rebalancing has removed a node, so that the writes which that node forwarded still get
 /// their replies. It equals the SDK's default deadline.
 const ROLLBACK_GRACE: Duration = Duration::from_secs(5);
+
+/// The usual size of a packed message without its log entries, in bytes.
+const PACKED_HEADER_BYTES: usize = 128;
 
 /// The outboxes of all peers, into which the driver sends its messages.
 pub(crate) struct Outboxes {
@@ -135,7 +140,7 @@ impl PeerSender for Outboxes {
         let kind = envelope.message.name();
         let dropped = |bytes| self.metrics.message(to, Direction::Dropped, kind, bytes);
         // Skip encoding if the link is down.
-        if !outbox.is_open() {
+        if !outbox.prepare(&mut envelope.message) {
             return dropped(0);
         }
         let border = self.border.get();
@@ -147,17 +152,19 @@ impl PeerSender for Outboxes {
                 crossing.sent_bytes.inc_by(bytes as u64);
             }
         };
-        if let Some(message) = Packable::of(&envelope) {
-            return match outbox.push_packed(&message) {
-                Some(bytes) => count_crossings(bytes),
-                None => dropped(message.entry_bytes()),
-            };
-        }
-        let ids = DetachedRequestIds::detach(&mut envelope.message);
-        let frame = PeerFrame {
-            body: Some(peer_frame::Body::Envelope(encode_envelope(envelope))),
+        let label = Label::of(&envelope);
+        let (body, ids) = match Packable::of(&envelope) {
+            Some(message) => {
+                let mut packed = Vec::with_capacity(message.entry_bytes() + PACKED_HEADER_BYTES);
+                message.pack(&mut packed);
+                (Body::Packed(packed.into()), None)
+            }
+            None => {
+                let ids = DetachedRequestIds::detach(&mut envelope.message);
+                (Body::Envelope(encode_envelope(envelope)), ids)
+            }
         };
-        let bytes = frame.encoded_len();
+        let bytes = body.encoded_len();
         let id_bytes = ids.as_ref().map_or(0, DetachedRequestIds::estimated_bytes);
         // The message's table of request IDs is sent as a difference from an earlier table (`request_ids.rs`). That difference can list
         // both removed and added entries, so allow for twice the table's size.
@@ -167,16 +174,14 @@ impl PeerSender for Outboxes {
             return;
         }
         let parcel = Parcel {
-            frame,
+            body,
             kind,
-            further_kinds: Vec::new(),
-            bytes: bytes + id_bytes,
             request_ids: ids.map(|ids| QueuedRequestIds {
                 ids,
                 crossings: crossings.iter().map(|it| it.sent_bytes.clone()).collect(),
             }),
         };
-        if !outbox.push(parcel) {
+        if !outbox.push(label, bytes + id_bytes, parcel) {
             return dropped(bytes);
         }
         count_crossings(bytes);
@@ -337,7 +342,8 @@ mod tests {
             .next(stream)
             .await
             .unwrap();
-        assert_eq!(first.kind, Message::StartAsk.name());
+        let kind = first[0].message.as_ref().unwrap().kind;
+        assert_eq!(kind, Message::StartAsk.name());
         assert!(
             metrics
                 .encode()

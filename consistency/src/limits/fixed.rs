@@ -19,6 +19,7 @@
 //! | `PINGS_KEPT`, `CLOCK_SAMPLES_MAX`, `REPAIR_LAG_MAX` | A low value would make healthy peers look silent or behind. |
 //! | `STALL_MAX`, `RECOVERY_MAX` | They specify availability, and no replica reads them. |
 //! | `REQUEST_ID_LINK_BYTES_MIN`, `REQUEST_IDS_PER_PAGE`, `RIVALS_AT_ONCE` | They belong to links and transaction coordinators, which are outside the replica. |
+//! | `URGENT_BYTES_MAX`, `URGENT_HEADROOM_BYTES`, `FIRST_WINDOW_BYTES`, `LEAST_WINDOW_BYTES`, `REGION_WINDOW_BYTES`, `WINDOW_BYTES_MAX`, `WINDOW_STEP_BYTES`, `PARTS_PER_WINDOW`, `PART_BYTES_MAX`, `QUEUED_MESSAGE_BYTES`, `LINK_QUEUE_BYTES_MAX`, `VALUE_QUEUE_BYTES_MAX`, `BULK_QUEUE_BYTES_MAX`, `PUSH_QUEUE_BYTES_MAX`, `WRITE_OVERHEAD_BYTES`, `SATURATED_WRITE_WINDOWS`, `WRITE_WINDOWS`, `WRITE_BYTES_MIN` | They belong to flow control, which tests reach with large messages on a link of limited rate. |
 //! | `GROUP_MEMBERS_MAX`, `GROUP_ROWS_MAX`, `GROUP_BYTES_MAX` | They end a group of transactions outside the replica. `tests/integration/contended/sale.rs` exceeds each of them. |
 //! | `GROUP_READ_BYTES_MAX` | It ends a group whose values a node charges to its memory budget. `node/src/grpc/tests/transactions.rs` exceeds it. |
 //! | `PAGE_ROWS_MAX`, `PINS_MAX`, `REPLACED_MAX`, `RECORD_ATTEMPTS_MAX`, `EPOCHS_MAX`, `EARLIER_RESTORES_MAX`, `DISCARDED_AT_ONCE` | They belong to the link of edge sites, which is outside the replica. |

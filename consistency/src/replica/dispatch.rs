@@ -126,6 +126,7 @@ impl Replica {
             Event::Received(envelope) => self.on_received(&mut step, envelope),
             Event::LinkUp(node) => self.on_link_up(&mut step, node),
             Event::LinkDown(node) => self.on_link_down(&mut step, node),
+            Event::LinkBusy(node, report) => self.on_link_busy(&mut step, node, report),
             Event::Tick | Event::Task(_) | Event::ConfirmTime(_) => {}
             Event::Repair { mend } => self.on_repair_wanted(&mut step, mend),
             Event::Listening(listens) => self.on_listening(&mut step, listens),
@@ -337,6 +338,7 @@ impl Replica {
                     self.serve(step, id);
                 }
             }
+            Timer::Saturated(id) => self.on_saturated_timer(step, id),
             Timer::Intents => self.report_abandoned_intents(step),
             Timer::Seals => self.on_seal_timer(step),
             Timer::Chain => self.advance_chain(step),
@@ -396,6 +398,7 @@ impl Replica {
                     }
                 }
                 InternalEvent::HeartbeatDue(node) => self.send_heartbeat(step, node),
+                InternalEvent::LinksFreed => self.start_waiting_rows(step),
                 InternalEvent::CopyApplied => self.hasten_streams(step),
             }
         }

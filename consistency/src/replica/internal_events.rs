@@ -31,4 +31,6 @@ pub(crate) enum InternalEvent {
     HeartbeatDue(NodeId),
     /// A row has got a version from a copy, before this node has received the entry of the version's writer.
     CopyApplied,
+    /// Strong writes that wait for saturated links may fit now.
+    LinksFreed,
 }

@@ -11,15 +11,18 @@
 
 mod applied;
 mod clock_samples;
+mod lags;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use self::applied::PeerProgress;
 use self::clock_samples::ClockSamples;
+use self::lags::LinkLags;
 use crate::clock::Hlc;
 use crate::configuration::StoreName;
 use crate::eviction::Renewed;
+use crate::flow::Class;
 use crate::key::{RegionId, ShardId};
 use crate::limits::{
     DELEGATE_MISSES_MAX, DELEGATE_SHUNNED_MS, EXCHANGE_GROUPS, HEARTBEAT_BUSY_MS, PEER_SILENT_MS,
@@ -142,6 +145,7 @@ pub(crate) struct Peer {
     /// The sending time of the newest heartbeat that the peer has echoed. An echo proves that both directions work.
     pub(crate) answered_at: Option<Duration>,
     pub(crate) trips: Trips,
+    pub(crate) link: LinkLags,
     /// The clocks in the heartbeats that the peer sent while its logs were confirmed.
     pub(crate) clock_samples: ClockSamples,
     /// The round-trip time from the peer to its nearest majority of regions, as the peer reports it.
@@ -252,6 +256,7 @@ impl Peer {
             last_message_at: None,
             answered_at: None,
             trips: Trips::default(),
+            link: LinkLags::default(),
             clock_samples: ClockSamples::default(),
             quorum: None,
             start: 0,
@@ -389,7 +394,15 @@ impl Peer {
     pub(crate) fn reachable(&self, now: Duration) -> bool {
         let silent = Duration::from_millis(PEER_SILENT_MS);
         let recent = |at: Option<Duration>| at.is_some_and(|at| now <= at + silent);
-        self.up && recent(self.last_message_at) && recent(self.answered_at)
+        let queued = |at| at + self.extension(at, Class::Urgent);
+        self.up
+            && recent(self.last_message_at)
+            && (recent(self.answered_at) || recent(self.answered_at.map(queued)))
+    }
+
+    /// The time that busy links add to a timeout that began at `since`, for messages of this class.
+    pub(crate) fn extension(&self, since: Duration, class: Class) -> Duration {
+        self.link.extension(since, class, self.round_trip())
     }
 
     /// Whether the peer can contribute to a quorum: it is reachable, it votes, and the clocks agree.
@@ -622,7 +635,8 @@ impl Peer {
     /// other peers are tried before an unresponsive peer is asked again.
     pub(crate) fn repairing(&self, now: Duration) -> impl Iterator<Item = ShardId> {
         let pulls = self.pulls.iter().filter(move |(_, pull)| {
-            pull.purpose == PullPurpose::Repair && now < pull.since + PULL_TIMEOUT / 2
+            let ends = pull.since + PULL_TIMEOUT / 2 + self.extension(pull.since, Class::Bulk);
+            pull.purpose == PullPurpose::Repair && now < ends
         });
         pulls.map(|(shard, _)| *shard)
     }
@@ -645,7 +659,9 @@ impl Peer {
     }
 
     fn may_pull(&mut self, now: Duration, purpose: PullPurpose, caps: &Caps) -> bool {
-        self.pulls.retain(|_, pull| now < pull.since + PULL_TIMEOUT);
+        let (link, round_trip) = (&self.link, self.round_trip());
+        let ends = |since| since + PULL_TIMEOUT + link.extension(since, Class::Bulk, round_trip);
+        self.pulls.retain(|_, pull| now < ends(pull.since));
         let same = self.pulls.values().filter(|it| it.purpose == purpose);
         let same = same.count();
         same < match purpose {

@@ -78,6 +78,7 @@
 //! 15. `ranges.rs`: strong scans and index queries.
 //! 16. `regional.rs`: keyspaces in which each region has its own quorums.
 //! 17. `barrier.rs`: the writes that are in progress when a unique index is created.
+//! 18. `link_share.rs`: the writes that wait for saturated links.
 
 pub(super) mod acceptor;
 pub(super) mod answer;
@@ -90,6 +91,7 @@ pub(super) mod delegation;
 pub(super) mod dependencies;
 mod intents;
 mod late_batches;
+mod link_share;
 mod links;
 #[cfg(feature = "mutants")]
 mod mutants;
@@ -122,6 +124,8 @@ pub(super) struct StrongState {
     late_batches: late_batches::LateBatches,
     /// The recent delays of the delegations to each region.
     queueing: BTreeMap<RegionId, reach::Queueing>,
+    /// The use of the links by small batches, and by large ones.
+    link_shares: [link_share::LinkShare; 2],
     /// The ballots that are reserved for the next batch of a row.
     reserved_ballots: reserved_ballots::ReservedBallots,
     /// The row of each active proposal round.

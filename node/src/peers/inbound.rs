@@ -3,7 +3,7 @@
 //! A *link* is a gRPC stream that carries messages in one direction. A peer that connects sends a handshake frame, its *hello*. If the
 //! peer belongs to this cluster, the node replies with its own hello, and from then on the peer sends messages. The node passes them to
 //! the driver one frame at a time. While the driver is overloaded, the node stops reading the stream, and flow control slows the peer down. A
-//! node that shuts down sends `closing`, and reads until the peer ends the stream.
+//! node acknowledges each mark as it reads it. A node that shuts down sends `closing`, and reads until the peer ends the stream.
 //!
 //! A node takes its topology from its own *topology file* until it learns the cluster's *configuration*, the versioned topology on which
 //! all nodes agree. Messages and stored data identify a node by its *number*, which a new node can reuse after the node is removed.
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Configuration;
+use hansa_consistency::flow::LinkReport;
 use hansa_consistency::index::IndexId;
 use hansa_consistency::key::{KeyspaceId, NodeId};
 use hansa_consistency::message::{Envelope, Message, Need, RequestIdDecoder, Transfer};
@@ -26,8 +27,10 @@ use hansa_proto::v1::peer_frame::Body;
 use hansa_proto::v1::peer_server::Peer;
 use hansa_proto::v1::{PeerFrame, PeerHello};
 use prost::Message as _;
+use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::frames::{Assembly, frame, lags_of};
 use super::packed_rows::unpack_rows;
 use crate::access::{Credentials, Who, credentials_of};
 use crate::failure::{garbled_peer, refused_peer};
@@ -340,6 +343,7 @@ struct Inbound {
     frames: Streaming<PeerFrame>,
     traffic: Traffic,
     request_ids: RequestIdDecoder,
+    assembly: Assembly,
     /// Whether the peer has lost data, according to its last message that shows this.
     is_peer_lost: bool,
 }
@@ -349,20 +353,21 @@ impl Inbound {
     /// directions end together and no separate task is needed.
     fn replies(self) -> impl Stream<Item = Result<PeerFrame, Status>> + Send {
         let signal = self.service.incoming_links().register();
-        let open = Some((Box::pin(self.drain()), signal));
+        let (marks, newest_mark) = watch::channel(0);
+        let open = Some((Box::pin(self.drain(marks)), signal, newest_mark));
         stream::unfold(open, |open| async move {
-            let (mut reading, mut signal) = open?;
-            tokio::select! {
+            let (mut reading, mut signal, mut newest_mark) = open?;
+            let body = tokio::select! {
                 end = &mut reading => return end.map(|status| (Err(status), None)),
-                () = &mut signal => {}
-            }
-            let body = Some(Body::Closing(v1::PeerClosing {}));
-            Some((Ok(PeerFrame { body }), Some((reading, signal))))
+                () = &mut signal => Body::Closing(v1::PeerClosing {}),
+                Ok(()) = newest_mark.changed() => Body::Received(*newest_mark.borrow_and_update()),
+            };
+            Some((Ok(frame(body)), Some((reading, signal, newest_mark))))
         })
     }
 
-    /// Passes messages to the driver until the link ends. Returns the error to send to the peer, if any.
-    async fn drain(mut self) -> Option<Status> {
+    /// Passes messages to the driver until the link ends, and their marks to `marks`. Returns the error to send to the peer, if any.
+    async fn drain(mut self, marks: watch::Sender<u64>) -> Option<Status> {
         let names = self.service.names();
         loop {
             let frame = match self.frames.message().await {
@@ -379,7 +384,14 @@ impl Inbound {
                     HelloError::Denied(names.node_name(self.peer).to_owned()).to_string(),
                 ));
             }
+            if let Some(mark) = frame.mark {
+                marks.send_replace(mark.sent_bytes);
+                if let Some(report) = lags_of(&mark).map(LinkReport::Incoming) {
+                    self.service.driver.link_busy(self.peer, report);
+                }
+            }
             let received = match frame.body {
+                Some(Body::Part(part)) => self.receive_part(part).await,
                 Some(Body::Packed(frame)) => self.receive_packed(frame).await,
                 Some(Body::Envelope(envelope)) => self.receive(envelope, None, None).await,
                 Some(Body::PackedRows(rows)) => self.receive_rows(rows).await,
@@ -404,7 +416,7 @@ impl Inbound {
                     Ok(())
                 }
                 // Ignore other frames, which may come from a newer version.
-                Some(Body::Hello(_) | Body::Closing(_)) | None => Ok(()),
+                Some(Body::Hello(_) | Body::Closing(_) | Body::Received(_)) | None => Ok(()),
             };
             if let Err(status) = received {
                 let peer = names.node_name(self.peer);
@@ -449,6 +461,18 @@ impl Inbound {
             );
         }
         self.is_peer_lost = is_lost;
+    }
+
+    /// Passes a message to the driver once its last part has arrived.
+    async fn receive_part(&mut self, part: v1::PeerPart) -> Result<(), Status> {
+        let whole = self.assembly.add(part.queue, &part.data, part.last);
+        match whole.map_err(|error| garbled_peer(error.to_string()))? {
+            None => Ok(()),
+            Some(Body::Envelope(envelope)) => self.receive(envelope, part.difference, None).await,
+            Some(Body::PackedRows(rows)) => self.receive_rows(rows).await,
+            Some(Body::Packed(frame)) => self.receive_packed(frame).await,
+            Some(_) => Err(garbled_peer("the parts of a frame do not form a message")),
+        }
     }
 
     /// Passes the messages of a shared frame to the driver together.
@@ -666,9 +690,7 @@ impl Peer for PeerService {
             start = hello.start,
             "accepted a connection from a peer"
         );
-        let greeting = PeerFrame {
-            body: Some(Body::Hello(self.greeting.hello())),
-        };
+        let greeting = frame(Body::Hello(self.greeting.hello()));
         let inbound = Inbound {
             service: Arc::clone(&self.service),
             greeting: Arc::clone(&self.greeting),
@@ -677,6 +699,7 @@ impl Peer for PeerService {
             frames,
             traffic: self.service.metrics.traffic(peer, Direction::Received),
             request_ids: RequestIdDecoder::default(),
+            assembly: Assembly::default(),
             is_peer_lost: false,
         };
         let link = stream::once(async move { Ok(greeting) }).chain(inbound.replies());

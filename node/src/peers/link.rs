@@ -10,17 +10,15 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use hansa_consistency::key::NodeId;
-use hansa_consistency::message::RequestIdEncoder;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 
+use super::frames::{Frames, frame};
 use super::inbound::{HelloError, WAITING_HEADER, check_hello, has_left};
-use super::outbox::{Outbox, Parcel};
-use super::packed_rows::pack_rows;
-use super::request_ids::encode_request_ids;
+use super::outbox::Outbox;
 use crate::certs::Certs;
 use crate::driver::DriverHandle;
 use crate::greeting::Greeting;
@@ -197,11 +195,16 @@ impl Link {
         tracing::info!(peer = self.peer_name(), "peer link is up");
         let broken = loop {
             match incoming.message().await {
-                Ok(Some(PeerFrame {
-                    body: Some(peer_frame::Body::Closing(_)),
-                })) => self.finish().await,
-                // Ignore other frames, which may come from a newer version.
-                Ok(Some(_)) => {}
+                Ok(Some(frame)) => match frame.body {
+                    Some(peer_frame::Body::Received(sent_bytes)) => {
+                        if let Some(report) = self.outbox.acknowledge(sent_bytes) {
+                            self.driver.link_busy(self.peer, report);
+                        }
+                    }
+                    Some(peer_frame::Body::Closing(_)) => self.finish().await,
+                    // Ignore other frames, which may come from a newer version.
+                    _ => {}
+                },
                 Ok(None) => break LinkError::Ended,
                 Err(status) => break status.into(),
             }
@@ -247,9 +250,12 @@ impl Link {
             self.introduce(&mut client).await?;
             let number = self.outbox.open();
             let known = peer_frame::Body::Known(self.service.known());
-            self.outbox.push(Parcel::of("known", known));
+            self.outbox.push_control("known", known);
             let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
-            self.read_hello(&mut incoming).await?;
+            if self.read_hello(&mut incoming).await?.acknowledges {
+                let region = self.service.names().region_of(self.peer);
+                self.outbox.start_flow_control(region == self.service.region());
+            }
             self.share_channel(Some(channel));
             Ok(incoming)
         };
@@ -266,8 +272,8 @@ impl Link {
         if !is_joining && self.greeting.agreed_format().is_some() {
             return Ok(());
         }
-        let body = Some(peer_frame::Body::Hello(self.greeting.hello()));
-        let mut request = Request::new(stream::iter([PeerFrame { body }]));
+        let hello = frame(peer_frame::Body::Hello(self.greeting.hello()));
+        let mut request = Request::new(stream::iter([hello]));
         if is_joining {
             let headers = request.metadata_mut();
             headers.insert(WAITING_HEADER, MetadataValue::from_static("true"));
@@ -283,9 +289,9 @@ impl Link {
         }
     }
 
-    async fn read_hello(&self, incoming: &mut Streaming<PeerFrame>) -> Result<(), LinkError> {
+    async fn read_hello(&self, incoming: &mut Streaming<PeerFrame>) -> Result<PeerHello, LinkError> {
         match incoming.message().await?.and_then(|frame| frame.body) {
-            Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs),
+            Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs).map(|()| theirs),
             _ => Err(LinkError::Speechless),
         }
     }
@@ -317,25 +323,13 @@ impl Link {
 
     /// The outgoing frames: the handshake, and then the messages from the outbox.
     fn outgoing(&self, number: u64) -> impl stream::Stream<Item = PeerFrame> + Send + use<> {
-        let hello = PeerFrame {
-            body: Some(peer_frame::Body::Hello(self.greeting.hello())),
-        };
-        let outbox = Arc::clone(&self.outbox);
+        let hello = frame(peer_frame::Body::Hello(self.greeting.hello()));
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
         let peers = self.service.names().members().count().saturating_sub(1);
-        let state = (outbox, traffic, RequestIdEncoder::new(peers));
-        let messages = stream::unfold(
-            state,
-            move |(outbox, mut traffic, mut encoder)| async move {
-                let parcel =
-                    pack_rows(encode_request_ids(&mut encoder, outbox.next(number).await?));
-                traffic.count(parcel.kind, parcel.bytes);
-                for kind in parcel.further_kinds {
-                    traffic.count(kind, 0);
-                }
-                Some((parcel.frame, (outbox, traffic, encoder)))
-            },
-        );
+        let frames = Frames::new(Arc::clone(&self.outbox), number, traffic, peers);
+        let messages = stream::unfold(frames, |mut frames| async move {
+            Some((frames.next().await?, frames))
+        });
         stream::iter([hello]).chain(messages)
     }
 }

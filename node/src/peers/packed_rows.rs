@@ -9,7 +9,6 @@ use hansa_proto::v1::peer_frame::Body;
 use hansa_proto::v1::{Envelope, PeerPackedRows, SnapshotRow};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::outbox::Parcel;
 use crate::limits::{MESSAGE_BYTES_MAX, PACKED_ROWS_FRAMING_BYTES, PACKED_ROWS_SAMPLE_BYTES};
 use crate::wire::WireError;
 
@@ -17,18 +16,20 @@ const MALFORMED: WireError = WireError {
     what: "run of rows",
 };
 
-/// Packs a queued message (a *parcel*) that has rows. Any other parcel is returned unchanged.
-pub(super) fn pack_rows(mut parcel: Parcel) -> Parcel {
-    let Some(Body::Envelope(envelope)) = &mut parcel.frame.body else {
-        return parcel;
+/// Packs a message that has rows. Any other message is returned unchanged.
+pub(super) fn pack_rows(mut body: Body) -> Body {
+    let Body::Envelope(envelope) = &mut body else {
+        return body;
     };
-    let Some(Message::Snapshot(page)) = &mut envelope.message else {
-        return parcel;
-    };
-    if page.rows.is_empty() || parcel.bytes + PACKED_ROWS_FRAMING_BYTES > MESSAGE_BYTES_MAX {
-        return parcel;
+    if !matches!(&envelope.message, Some(Message::Snapshot(page)) if !page.rows.is_empty()) {
+        return body;
     }
-    let mut run = Vec::with_capacity(parcel.bytes);
+    let bytes = prost::Message::encoded_len(envelope);
+    let fits = bytes + PACKED_ROWS_FRAMING_BYTES <= MESSAGE_BYTES_MAX;
+    let (Some(Message::Snapshot(page)), true) = (&mut envelope.message, fits) else {
+        return body;
+    };
+    let mut run = Vec::with_capacity(bytes);
     for SnapshotRow { row, record } in std::mem::take(&mut page.rows) {
         for string in [row, record] {
             // This cannot fail, because a vector grows as needed.
@@ -47,7 +48,7 @@ pub(super) fn pack_rows(mut parcel: Parcel) -> Parcel {
         uncompressed_bytes,
         checksum,
     };
-    Parcel::of(parcel.kind, Body::PackedRows(packed))
+    Body::PackedRows(packed)
 }
 
 /// Compresses a run if that saves an eighth of its size. Tries a sample first, so that random or encrypted values cost little time.
@@ -128,9 +129,7 @@ mod tests {
     }
 
     fn sent(envelope: Envelope) -> Option<Body> {
-        pack_rows(Parcel::of("snapshot", Body::Envelope(envelope)))
-            .frame
-            .body
+        Some(pack_rows(Body::Envelope(envelope)))
     }
 
     fn packed(envelope: Envelope) -> PeerPackedRows {

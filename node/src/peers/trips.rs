@@ -9,7 +9,6 @@ use hansa_proto::v1::{PeerTrip, PeerTrips, peer_frame};
 use tokio::time::sleep;
 
 use super::Outboxes;
-use super::outbox::Parcel;
 use crate::driver::DriverHandle;
 use crate::limits::TRIPS_INTERVAL;
 use crate::service::Service;
@@ -29,8 +28,8 @@ pub(super) async fn tell(outboxes: Arc<Outboxes>, driver: DriverHandle, service:
                 continue;
             }
             // A dropped report does not matter, because the next report replaces it.
-            outbox.push(Parcel::of("trips", peer_frame::Body::Trips(trips.clone())));
-            outbox.push(Parcel::of("known", peer_frame::Body::Known(known.clone())));
+            outbox.push_control("trips", peer_frame::Body::Trips(trips.clone()));
+            outbox.push_control("known", peer_frame::Body::Known(known.clone()));
         }
     }
 }

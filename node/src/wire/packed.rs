@@ -30,7 +30,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::WireError;
 use super::envelope::{Read, need};
-use crate::limits::{OUTBOX_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
+use crate::limits::{PACKED_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
 
 const APPEND: u8 = 0;
 const COMMITTED: u8 = 1;
@@ -217,11 +217,11 @@ impl Output<'_> {
 /// Decodes the messages of a frame. They do not keep the frame's memory alive.
 ///
 /// # Errors
-/// [`WireError`] if a message is malformed, or if the frame has more messages than its sender can have queued.
+/// [`WireError`] if a message is malformed, or if the frame has more messages than any sender puts into one.
 pub(crate) fn unpack(frame: &[u8]) -> Result<Vec<Envelope>, WireError> {
     let (mut input, mut envelopes) = (Input(frame), Vec::new());
     while !input.0.is_empty() {
-        if envelopes.len() == OUTBOX_MESSAGES_MAX {
+        if envelopes.len() == PACKED_MESSAGES_MAX {
             return Err(WireError { what: "frame" });
         }
         let tag = input.number("kind")?;

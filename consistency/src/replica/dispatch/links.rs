@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::clock::Hlc;
 use crate::effect::Note;
+use crate::flow::LinkReport;
 use crate::key::NodeId;
 use crate::message::{Envelope, Heartbeat, Message};
 
@@ -108,6 +109,19 @@ impl Replica {
         self.reclaim_batches_from(step, node);
         self.refuse_unreachable(step);
         self.refuse_stale(step);
+    }
+
+    /// Handles the progress of a busy link. Arriving bytes show that the peer is alive, even if its heartbeats are behind them.
+    pub(super) fn on_link_busy(&mut self, step: &mut Step<'_>, node: NodeId, report: LinkReport) {
+        let now = step.now.monotonic;
+        let Some(peer) = self.peers.get_mut(&node) else {
+            return;
+        };
+        if matches!(report, LinkReport::Incoming(_)) {
+            peer.last_message_at = Some(now);
+        }
+        peer.link.record(now, report);
+        self.start_waiting_rows(step);
     }
 
     /// Sends the heartbeats that are due, and checks the work that is waiting for peers.

@@ -151,7 +151,15 @@ impl Replica {
             let Some(held) = self.shards.get(&shard) else {
                 continue;
             };
-            let behind = |p: &Prefix| p.seq.saturating_sub(held.applied(p.origin));
+            // The entries may be queued at their writer, which omits such shards from its own vectors.
+            let may_be_queued = |writer: NodeId| {
+                let peer = self.peers.get(&writer).filter(|_| writer != from);
+                peer.is_some_and(|it| it.link.is_sending_bulk(step.now.monotonic))
+            };
+            let behind = |p: &Prefix| match may_be_queued(p.origin.node) {
+                true => 0,
+                false => p.seq.saturating_sub(held.applied(p.origin)),
+            };
             let lag = prefixes.iter().map(behind).fold(0, Seq::saturating_add);
             for prefix in prefixes {
                 self.learn_held(step, from, shard, prefix);

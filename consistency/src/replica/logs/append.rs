@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use crate::codec::Encode;
 use crate::effect::Note;
+use crate::flow::Class;
 use crate::key::{NodeId, RegionId, ShardId};
 use crate::layout;
 use crate::limits::PUSH_AGAIN_MS;
@@ -210,11 +211,14 @@ impl Replica {
     }
 
     fn push_again_to(&mut self, step: &mut Step<'_>, shard: ShardId, origin: Origin, node: NodeId) {
-        let patience = Duration::from_millis(PUSH_AGAIN_MS);
+        let (patience, peer) = (Duration::from_millis(PUSH_AGAIN_MS), self.peers.get(&node));
         let Some(held) = self.shards.get_mut(&shard) else {
             return;
         };
-        let overdue = |p: &PushProgress| step.now.monotonic >= p.waits_since + patience;
+        let overdue = |p: &PushProgress| {
+            let queued = peer.map(|it| it.extension(p.waits_since, Class::Bulk));
+            step.now.monotonic >= p.waits_since + patience + queued.unwrap_or_default()
+        };
         let again = held.pushed.get(&(origin, node)).is_some_and(overdue);
         if again {
             held.pushed.remove(&(origin, node));

@@ -34,6 +34,7 @@ use bytes::Bytes;
 use crate::clock::Hlc;
 use crate::codec::Encode;
 use crate::effect::Note;
+use crate::flow::Class;
 use crate::key::{NodeId, Row, ShardId};
 use crate::limits::{
     REPAIR_AGAIN_MS, REPAIR_LAG_MAX, REPAIR_PAUSE_MS, REPAIR_SILENT_MS, REPAIR_SYMBOLS_FIRST,
@@ -42,6 +43,7 @@ use crate::limits::{
 use crate::message::{Message, Repair, secret};
 use crate::record::Record;
 use crate::replica::maintenance::Maintenance;
+use crate::replica::peer::Peer;
 use crate::replica::step::Step;
 use crate::replica::{Replica, Timer};
 use crate::sketch::{Difference, Differing, Item, Symbols, Undecodable, guess};
@@ -151,11 +153,17 @@ impl ComparisonTimeout {
         self.until = Some(now + silent);
     }
 
-    /// Whether the wait has timed out. The time allowed for the peer's scan is multiplied by `slower`, because the peer
+    /// Whether the wait has timed out. The time allowed for a reachable peer's scan is multiplied by `speedup`, because the peer
     /// may pause longer between steps.
-    fn is_over(self, now: Duration, slower: u32) -> bool {
-        self.until
-            .is_some_and(|until| until + self.reading * slower <= now)
+    fn is_over(self, now: Duration, peer: Option<&Peer>, speedup: u32) -> bool {
+        self.until.is_some_and(|until| {
+            let since = until - Duration::from_millis(REPAIR_SILENT_MS);
+            let allowed = match peer.filter(|it| it.reachable(now)) {
+                Some(peer) => self.reading * speedup + peer.extension(since, Class::Bulk),
+                None => self.reading,
+            };
+            until + allowed <= now
+        })
     }
 }
 
@@ -326,16 +334,12 @@ impl Replica {
                 .adapt(self.peers.values().map(|peer| &peer.shared[..]));
         }
         let (peers, speedup) = (&self.peers, repairs.pace.speedup());
-        let slower = |node: NodeId| match peers.get(&node).is_some_and(|it| it.reachable(now)) {
-            true => speedup,
-            false => 1,
-        };
         repairs
             .answered
-            .retain(|_, it| !it.patience.is_over(now, slower(it.name.with)));
+            .retain(|_, it| !it.patience.is_over(now, peers.get(&it.name.with), speedup));
         let silent = |(number, led): (&u64, &LeaderComparison)| {
             led.patience
-                .is_over(now, slower(led.name.with))
+                .is_over(now, peers.get(&led.name.with), speedup)
                 .then_some(*number)
         };
         let silent: Vec<u64> = self

@@ -40,6 +40,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::configuration::Stage;
+use crate::flow::Class;
 use crate::key::{NodeId, ShardId};
 use crate::limits::{LOST_VOTES_AGAIN_MS, OWN_LOGS_AGAIN_MS, TRANSFER_AGAIN_MS};
 use crate::message::{Fetch, Message, Need, Page, Statement, Transfer, Votes};
@@ -172,7 +173,10 @@ impl Replica {
         let now = step.now.monotonic;
         let in_flight = self.membership.fetches().in_flight.iter();
         let in_flight: Vec<_> = in_flight
-            .map(|(shard, it)| (*shard, now >= it.again_at || self.seems_dropped(now, it)))
+            .map(|(shard, it)| {
+                let now = now - self.bulk_extension(it.peer, it.sent_at);
+                (*shard, now >= it.again_at || self.seems_dropped(now, it))
+            })
             .collect();
         for (shard, is_overdue) in in_flight {
             if is_overdue && !self.has_reached_holder(shard) {
@@ -184,8 +188,14 @@ impl Replica {
         self.begin_transfers(step);
     }
 
-    /// Whether a request has had no response, although the holder has echoed a later heartbeat or has reconnected. On a link that is only
-    /// slow, the response would have arrived before that echo. The holder still gets the usual time to read the page from its disk.
+    /// The time that a busy link adds to the timeout of a request for bulk data, which was sent at `since`.
+    pub(crate) fn bulk_extension(&self, holder: NodeId, since: Duration) -> Duration {
+        let peer = self.peers.get(&holder);
+        peer.map_or(Duration::ZERO, |it| it.extension(since, Class::Bulk))
+    }
+
+    /// Whether a request has had no response, although the holder has echoed a later heartbeat or has reconnected. The holder still gets
+    /// the usual time to read the page from its disk.
     fn seems_dropped(&self, now: Duration, pending: &PendingFetch) -> bool {
         let holder = self.peers.get(&pending.peer);
         pending.holds.is_none()

@@ -48,6 +48,7 @@ use crate::replica::step::Step;
 use crate::replica::strong::acceptor::unreported;
 use crate::replica::strong::delegation::bytes_of;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
+use crate::replica::strong::reach::Timeout;
 use crate::replica::{Replica, Timer};
 
 /// Retries of a batch after which its coordinator also yields to a distant owner.
@@ -376,6 +377,7 @@ impl Replica {
         if let Some(open) = open {
             open.combiners.push(owner);
             open.round_ends = now + patience;
+            open.timeout = Timeout::new(now, patience);
         }
         if waits {
             self.send_to_owner(step, owner, self.vote(row, round), batch);

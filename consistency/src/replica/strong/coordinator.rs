@@ -38,7 +38,7 @@ use crate::replica::pending::{JobId, JobStage};
 use crate::replica::step::Step;
 use crate::replica::strong::StrongState;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal, Coordinator, OpenBatch};
-use crate::replica::strong::reach::{REGION_GONE, UNREACHABLE};
+use crate::replica::strong::reach::{REGION_GONE, Timeout, UNREACHABLE};
 use crate::replica::strong::reserved_ballots::ProposalStart;
 use crate::replica::{Replica, Timer};
 
@@ -167,6 +167,7 @@ impl Replica {
             refused: false,
             round: 0,
             round_ends: Duration::ZERO,
+            timeout: Timeout::default(),
             round_trips: 0,
             phase: BatchPhase::Paused,
         });
@@ -289,14 +290,26 @@ impl Replica {
     /// Starts the next batch, or removes an idle coordinator. Does nothing if a batch is already running, for example
     /// because a resumed request has started it.
     pub(crate) fn next_batch(&mut self, step: &mut Step<'_>, row: &Row) {
+        if self.open_batch(row).is_none() {
+            self.release_links(row);
+            self.wake_waiting_rows(step);
+        }
+        self.start_next_batch(step, row);
+    }
+
+    /// Like [`Replica::next_batch`], but keeps the share of the links that the row has just been given.
+    pub(super) fn start_next_batch(&mut self, step: &mut Step<'_>, row: &Row) {
         let now = step.now.monotonic;
         let free = self.strong.coordinators.get(row).filter(|c| c.is_free(now));
         let Some(coordinator) = free else {
             return;
         };
         if coordinator.has_pending_work() {
-            self.begin_batch(step, row);
+            if self.admit_batch(step, row) {
+                self.begin_batch(step, row);
+            }
         } else if coordinator.away.is_empty() {
+            self.release_links(row);
             self.strong.coordinators.remove(row);
         }
     }
@@ -330,6 +343,7 @@ impl Replica {
         );
         self.strong.proposals.insert(round, row.clone());
         if let Some(batch) = self.open_batch_mut(row) {
+            batch.timeout = Timeout::new(step.now.monotonic, patience);
             let old = std::mem::replace(&mut batch.round, round);
             let ends = std::mem::replace(&mut batch.round_ends, step.now.monotonic + patience);
             self.end_attempt(row, old, ends);
@@ -710,12 +724,13 @@ impl Replica {
 
     /// Handles the timeout of a round, usually by starting an attempt with a new ballot.
     pub(crate) fn on_attempt_timer(&mut self, step: &mut Step<'_>, row: &Row, round: u64) {
-        if self.resend_to_owner(step, row, round) || self.reclaim_after_timeout(step, row, round) {
+        if self.extend_round(step.now.monotonic, row, round)
+            || self.resend_to_owner(step, row, round)
+            || self.reclaim_after_timeout(step, row, round)
+        {
             return;
         }
-        if self.strong.proposals.contains_key(&round)
-            && !self.extend_delegation(step.now.monotonic, row, round)
-        {
+        if self.strong.proposals.contains_key(&round) {
             self.note_delegation_timeout(step, row);
             let accepting = |batch: &OpenBatch| matches!(batch.phase, BatchPhase::Accept(_));
             if self.open_batch(row).is_some_and(accepting) {
@@ -726,6 +741,33 @@ impl Replica {
             }
             self.begin_attempt(step, row);
         }
+    }
+
+    /// Extends a round that has timed out, if its messages may still be in queues. Returns whether it did.
+    fn extend_round(&mut self, now: Duration, row: &Row, round: u64) -> bool {
+        let Some(coordinator) = self.strong.coordinators.get(row) else {
+            return false;
+        };
+        let mut batches = coordinator.batch.iter().chain(&coordinator.away);
+        let ends = match batches.find(|it| it.round == round) {
+            Some(batch) => match &batch.phase {
+                BatchPhase::Delegate(_, route) => self.delegation_ends(now, route),
+                BatchPhase::Paused => return false,
+                _ => self.timeout_ends(batch.timeout, &[row.shard()]),
+            },
+            None => return false,
+        };
+        if ends <= now {
+            return false;
+        }
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
+            let batches = coordinator.batch.iter_mut().chain(&mut coordinator.away);
+            for batch in batches.filter(|it| it.round == round) {
+                batch.round_ends = ends;
+            }
+        }
+        self.set_timer(ends, Timer::Attempt(row.clone(), round));
+        true
     }
 
     /// Restarts the proposals in a shard with new ballots, after the shard's voters have changed or one of them has recovered lost votes.
@@ -745,6 +787,7 @@ impl Replica {
 
     /// Removes a row's coordinator, and returns the jobs that were waiting for it.
     pub(crate) fn abandon(&mut self, row: &Row) -> Vec<JobId> {
+        self.release_links(row);
         let Some(coordinator) = self.strong.coordinators.remove(row) else {
             return Vec::new();
         };
@@ -765,7 +808,7 @@ impl Replica {
 }
 
 /// The number of bytes that a strong operation writes.
-fn payload(command: &Command) -> usize {
+pub(super) fn payload(command: &Command) -> usize {
     match command {
         Command::Put(_, value)
         | Command::CompareAndSet(_, _, Some(value))

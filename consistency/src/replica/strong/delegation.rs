@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use crate::codec::{Encode, Encoder};
 use crate::effect::Note;
+use crate::flow::Class;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::layout;
 use crate::limits::{DELEGATE_STEP_MS, GROUP_OPERATIONS_MAX, HANDED_MAX};
@@ -35,10 +36,10 @@ use crate::register::{Along, Batch, Promise, Promises, Slot, StrongValue, Taken,
 use crate::request::Path;
 use crate::version::Ballot;
 
+use crate::replica::Replica;
 use crate::replica::step::Step;
 use crate::replica::strong::acceptor::promise_of;
 use crate::replica::strong::open_batch::{BatchPhase, BatchProposal};
-use crate::replica::{Replica, Timer};
 
 /// A route through a quorum that consists of this region and one other region.
 #[derive(Clone, Debug)]
@@ -50,13 +51,6 @@ pub(crate) struct DelegationRoute {
     round_trip: Duration,
     /// When the route was chosen, which is when its batch was sent.
     chosen_at: Duration,
-}
-
-impl DelegationRoute {
-    /// When the response would arrive if the batch did not wait anywhere.
-    fn expected_at(&self) -> Duration {
-        self.chosen_at + self.round_trip
-    }
 }
 
 impl Replica {
@@ -128,8 +122,10 @@ impl Replica {
         };
         let preferred = self.strong.intents.delegate_of(row);
         let suitable = routes.iter().filter(|route| batch.suits(route.region));
+        let class = self.class_of_batch(row);
+        let latency = |route| self.route_latency(step.now.monotonic, route, class);
         let Some(route) = suitable
-            .min_by_key(|it| Some(it.region) != preferred)
+            .min_by_key(|it| (Some(it.region) != preferred, latency(*it)))
             .cloned()
         else {
             return false;
@@ -176,21 +172,25 @@ impl Replica {
         queueing.map_or(usual, |it| usual.max(route.round_trip + it.allowance(now)))
     }
 
-    /// Extends a round that has timed out, if it is a delegation and the queues have grown since it began. Returns whether it did.
-    pub(crate) fn extend_delegation(&mut self, now: Duration, row: &Row, round: u64) -> bool {
-        let batch = self.open_batch(row).filter(|it| it.round == round);
-        let Some(BatchPhase::Delegate(_, route)) = batch.map(|it| &it.phase) else {
-            return false;
-        };
-        let ends = route.chosen_at + self.delegation_timeout(now, route);
-        if ends <= now {
-            return false;
-        }
-        if let Some(batch) = self.open_batch_mut(row) {
-            batch.round_ends = ends;
-        }
-        self.set_timer(ends, Timer::Attempt(row.clone(), round));
-        true
+    /// When a delegation times out, given the queues that have been observed since it began.
+    pub(super) fn delegation_ends(&self, now: Duration, route: &DelegationRoute) -> Duration {
+        route.chosen_at + self.delegation_timeout(now, route) + self.route_extension(route)
+    }
+
+    fn route_extension(&self, route: &DelegationRoute) -> Duration {
+        self.extension(route.chosen_at, route.nodes.iter().copied())
+    }
+
+    /// When the response would arrive if the batch waited only for busy links.
+    fn expected_at(&self, route: &DelegationRoute) -> Duration {
+        route.chosen_at + route.round_trip + self.route_extension(route)
+    }
+
+    /// The time that a batch of this class would now take on a route.
+    fn route_latency(&self, now: Duration, route: &DelegationRoute, class: Class) -> Duration {
+        let peers = route.nodes.iter().filter_map(|it| self.peers.get(it));
+        let lag = peers.map(|it| it.link.current(now, class)).max();
+        route.round_trip + lag.unwrap_or_default()
     }
 
     /// Returns a new ballot. With the deliberate bug `DelegationReusesBallot`, returns the ballot of the previous delegation instead.
@@ -423,6 +423,10 @@ impl Replica {
         row: &Row,
         value: &StrongValue,
     ) -> Vec<NodeId> {
+        let Some(BatchPhase::Delegate(_, route)) = self.open_batch(row).map(|it| &it.phase) else {
+            return Vec::new();
+        };
+        let (region, expected_at) = (route.region, self.expected_at(route));
         let strong = &mut self.strong;
         let Some(batch) = strong
             .coordinators
@@ -431,14 +435,11 @@ impl Replica {
         else {
             return Vec::new();
         };
-        let BatchPhase::Delegate(_, route) = &batch.phase else {
-            return Vec::new();
-        };
-        let queueing = strong.queueing.entry(route.region).or_default();
-        queueing.note_response(now, route.expected_at());
+        let queueing = strong.queueing.entry(region).or_default();
+        queueing.note_response(now, expected_at);
         let regions = strong
             .intents
-            .note_delegate(row, route.region, &batch.delegates, value);
+            .note_delegate(row, region, &batch.delegates, value);
         if regions.is_empty() {
             return Vec::new();
         }
@@ -496,9 +497,9 @@ impl Replica {
         else {
             return;
         };
-        let (ballot, route) = (*ballot, route.clone());
+        let (ballot, expected_at, route) = (*ballot, self.expected_at(route), route.clone());
         let queueing = self.strong.queueing.entry(route.region).or_default();
-        queueing.note_timeout(now, ballot, route.expected_at());
+        queueing.note_timeout(now, ballot, expected_at);
         for node in route.nodes {
             let peer = self.peers.get_mut(&node);
             if peer.is_some_and(|peer| peer.miss(now)) {

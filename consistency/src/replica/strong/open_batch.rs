@@ -21,6 +21,8 @@ use crate::version::Ballot;
 use crate::replica::pending::JobId;
 use crate::replica::strong::combining::ForwardedBatch;
 use crate::replica::strong::delegation::DelegationRoute;
+use crate::replica::strong::link_share::LinkUse;
+use crate::replica::strong::reach::Timeout;
 
 /// The running and waiting strong operations of one row.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +43,7 @@ pub(crate) struct Coordinator {
     pub(crate) paced_until: Duration,
     /// The number of batches started so far.
     pub(crate) begun: u64,
+    pub(super) link_use: LinkUse,
 }
 
 /// A batch in progress.
@@ -67,6 +70,8 @@ pub(crate) struct OpenBatch {
     pub(crate) round: u64,
     /// When the current round times out.
     pub(crate) round_ends: Duration,
+    /// The timeout of the current round on idle links.
+    pub(crate) timeout: Timeout,
     pub(crate) round_trips: u8,
     pub(crate) phase: BatchPhase,
 }

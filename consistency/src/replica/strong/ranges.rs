@@ -42,6 +42,7 @@ use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::replies::strong_level_name;
 use crate::replica::step::Step;
 use crate::replica::strong::reach::UNREACHABLE;
+use crate::replica::strong::reach::Timeout;
 use crate::replica::{Replica, Timer};
 use crate::request::{
     Answer, Command, Found, Level, Path, Reason, Receipt, Refusal, Reply, Request, ScannedRow,
@@ -75,6 +76,8 @@ struct Round {
     /// The time at which the round evaluates expiry. The request advances the clocks of the voters to it.
     moment: Hlc,
     reports: BTreeMap<NodeId, RangeReport>,
+    timeout: Timeout,
+    /// The time of the round's timer, which busy links postpone.
     until: Duration,
 }
 
@@ -160,7 +163,7 @@ impl Replica {
         let timeouts = shards
             .iter()
             .map(|it| self.attempt_timeout(now, *it, attempts.into()));
-        let until = now + timeouts.max().unwrap_or_default();
+        let timeout = Timeout::new(now, timeouts.max().unwrap_or_default());
         let request = RangeRequest {
             round: self.fresh_round(),
             query: query.until(own.next.as_ref()),
@@ -182,9 +185,10 @@ impl Replica {
             removals,
             moment,
             reports: BTreeMap::new(),
-            until,
+            timeout,
+            until: timeout.ends,
         };
-        self.set_timer(until, Timer::Range(id));
+        self.set_timer(timeout.ends, Timer::Range(id));
         self.request_reports(step, &shards, &request, &round.own.rows);
         self.strong.ranges.forget(id);
         self.strong.ranges.jobs.insert(round.number, id);
@@ -473,15 +477,17 @@ impl Replica {
     }
 
     pub(crate) fn on_range_timer(&mut self, step: &mut Step<'_>, id: JobId) {
-        if self
-            .strong
-            .ranges
-            .rounds
-            .get(&id)
-            .is_some_and(|it| it.until <= step.now.monotonic)
-        {
-            self.restart_range(step, id);
+        let Some(round) = self.strong.ranges.rounds.get(&id) else {
+            return;
+        };
+        let ends = self.timeout_ends(round.timeout, &round.query.shards());
+        if ends <= step.now.monotonic {
+            return self.restart_range(step, id);
         }
+        if let Some(round) = self.strong.ranges.rounds.get_mut(&id) {
+            round.until = ends;
+        }
+        self.set_timer(ends, Timer::Range(id));
     }
 
     /// Restarts all rounds, because the voters have changed.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::effect::Note;
+use crate::flow::Class;
 use crate::key::{NodeId, RegionId, Row, ShardId};
 use crate::limits::{ATTEMPT_MS_MIN, ATTEMPT_ROUND_TRIPS, DELEGATE_HEDGE_MS};
 use crate::port::Damaged;
@@ -37,8 +38,8 @@ const QUEUEING_LASTS: Duration = Duration::from_secs(2);
 /// The most time that a delegation's timeout allows for queueing. A failed delegate must be replaced before the intents time out.
 const QUEUEING_ALLOWED: Duration = Duration::from_secs(1);
 
-/// The time that delegations to one region spend in queues and syncs. The round-trip times omit it, because they are averages of
-/// heartbeats. A timeout without it would repeat every batch of a busy node in another region, which adds to the load.
+/// The time that delegations to one region wait for CPUs, for syncs and for the links of other nodes. The round-trip times omit it,
+/// because they are averages of heartbeats. A timeout without it would repeat every batch of a busy node in another region, which adds to the load.
 #[derive(Debug, Default)]
 pub(crate) struct Queueing {
     /// The longest recent delay beyond the round trip, and the time until which it counts.
@@ -78,7 +79,40 @@ impl Queueing {
     }
 }
 
+/// The timeout of a round on idle links.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Timeout {
+    since: Duration,
+    pub(super) ends: Duration,
+}
+
+impl Timeout {
+    pub(super) fn new(now: Duration, patience: Duration) -> Timeout {
+        Timeout {
+            since: now,
+            ends: now + patience,
+        }
+    }
+}
+
 impl Replica {
+    /// When a round with the voters of these shards times out, given the lags that their links have reported so far.
+    pub(super) fn timeout_ends(&self, timeout: Timeout, shards: &[ShardId]) -> Duration {
+        let held = shards.iter().filter_map(|it| self.shards.get(it));
+        timeout.ends + self.extension(timeout.since, held.flat_map(|it| it.voters().nodes()))
+    }
+
+    /// The most time that a busy link to one of these nodes adds to a round that began at `since`.
+    pub(super) fn extension(
+        &self,
+        since: Duration,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> Duration {
+        let peers = nodes.filter_map(|it| self.peers.get(&it));
+        let extensions = peers.map(|it| it.extension(since, Class::Value));
+        extensions.max().unwrap_or_default()
+    }
+
     /// Whether all nodes that a strong write needs are reachable: a quorum of voters, and a majority of this region to log the outcome.
     pub(crate) fn quorum_reachable(&self, now: Duration, shard: ShardId) -> bool {
         self.voters_reachable(now, shard) && self.region_reachable(now, shard)
@@ -186,6 +220,7 @@ impl Replica {
         for row in rows {
             gone.extend(self.abandon(&row));
         }
+        self.wake_waiting_rows(step);
         gone.extend(self.take_unreachable_reads(now));
         self.refuse_unreachable_ranges(step);
         for id in gone {
@@ -244,5 +279,6 @@ impl Replica {
             };
             self.finish(step, id, Err(refusal));
         }
+        self.wake_waiting_rows(step);
     }
 }

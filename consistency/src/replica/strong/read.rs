@@ -24,7 +24,7 @@ use crate::replica::pending::JobId;
 use crate::replica::step::Step;
 use crate::replica::strong::answer::read_answer;
 use crate::replica::strong::intents::step_of;
-use crate::replica::strong::reach::REGION_GONE;
+use crate::replica::strong::reach::{REGION_GONE, Timeout};
 use crate::replica::{Replica, Timer};
 
 /// A strong read in progress.
@@ -45,6 +45,7 @@ pub(crate) struct StrongRead {
     attempts: u32,
     /// The time at which this round times out.
     until: Duration,
+    timeout: Timeout,
 }
 
 #[derive(Clone, Debug)]
@@ -88,9 +89,9 @@ impl Replica {
             return;
         }
         let round = self.fresh_round();
-        let until =
-            step.now.monotonic + self.attempt_timeout(step.now.monotonic, row.shard(), attempts);
-        self.set_timer(until, Timer::Read(round));
+        let now = step.now.monotonic;
+        let timeout = Timeout::new(now, self.attempt_timeout(now, row.shard(), attempts));
+        self.set_timer(timeout.ends, Timer::Read(round));
         let have = slot.accepted;
         let read = StrongRead {
             job: id,
@@ -101,7 +102,8 @@ impl Replica {
             write_back: None,
             round_trips: 1,
             attempts,
-            until,
+            until: timeout.ends,
+            timeout,
         };
         self.strong.reads.insert(round, read);
         let vote = self.vote(&row, round);
@@ -185,12 +187,8 @@ impl Replica {
         });
         let (row, attempts) = (read.row.clone(), read.attempts);
         let now = step.now.monotonic;
-        let until = now + self.attempt_timeout(now, row.shard(), attempts);
-        if let Some(read) = self.strong.reads.get_mut(&round) {
-            let earlier = std::mem::replace(&mut read.until, until);
-            self.timers.remove(&(earlier, Timer::Read(round)));
-        }
-        self.set_timer(until, Timer::Read(round));
+        let timeout = Timeout::new(now, self.attempt_timeout(now, row.shard(), attempts));
+        self.move_read_timer(round, timeout, timeout.ends);
         let vote = self.vote(&row, round);
         let held = self.shards.get(&row.shard());
         let voters: Vec<NodeId> = held.map_or_else(Vec::new, |h| h.voters().nodes().collect());
@@ -358,15 +356,22 @@ impl Replica {
 
     /// Restarts a read whose round has timed out.
     pub(crate) fn on_read_timer(&mut self, step: &mut Step<'_>, round: u64) {
-        let now = step.now.monotonic;
-        if self
-            .strong
-            .reads
-            .get(&round)
-            .is_some_and(|read| read.until <= now)
-        {
-            self.restart_read(step, round);
+        let Some(read) = self.strong.reads.get(&round) else {
+            return;
+        };
+        match self.timeout_ends(read.timeout, &[read.row.shard()]) {
+            ends if ends > step.now.monotonic => self.move_read_timer(round, read.timeout, ends),
+            _ => self.restart_read(step, round),
         }
+    }
+
+    fn move_read_timer(&mut self, round: u64, timeout: Timeout, until: Duration) {
+        if let Some(read) = self.strong.reads.get_mut(&round) {
+            read.timeout = timeout;
+            let earlier = std::mem::replace(&mut read.until, until);
+            self.timers.remove(&(earlier, Timer::Read(round)));
+        }
+        self.set_timer(until, Timer::Read(round));
     }
 
     fn restart_read(&mut self, step: &mut Step<'_>, round: u64) {

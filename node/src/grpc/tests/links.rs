@@ -13,7 +13,7 @@ use super::*;
 use crate::settings::TOPOLOGY_EXAMPLE;
 
 fn frame(body: Body) -> PeerFrame {
-    PeerFrame { body: Some(body) }
+    PeerFrame { body: Some(body), mark: None }
 }
 
 /// Connects to a node and sends one frame.

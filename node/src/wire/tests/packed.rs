@@ -1,7 +1,7 @@
 //! Tests of the frames that several messages of log replication share.
 
 use super::*;
-use crate::limits::{OUTBOX_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
+use crate::limits::{PACKED_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
 
 /// An append in which no two numbers are equal.
 fn append(entries: Vec<Bytes>) -> Append {
@@ -117,9 +117,9 @@ fn packed_frame_that_is_cut_or_damaged_never_gives_the_original_message() {
 #[test]
 fn packed_frame_is_rejected_if_it_has_too_many_messages_or_a_nested_relay() {
     let one = frame_of(&[acknowledgement()]);
-    let most = unpack(&one.repeat(OUTBOX_MESSAGES_MAX)).unwrap();
-    assert_eq!(most.len(), OUTBOX_MESSAGES_MAX);
-    let too_many = unpack(&one.repeat(OUTBOX_MESSAGES_MAX + 1));
+    let most = unpack(&one.repeat(PACKED_MESSAGES_MAX)).unwrap();
+    assert_eq!(most.len(), PACKED_MESSAGES_MAX);
+    let too_many = unpack(&one.repeat(PACKED_MESSAGES_MAX + 1));
     assert_eq!(too_many.unwrap_err().what, "frame");
 
     let (pushed, relayed) = (frame_of(&packable()[..1]), frame_of(&packable()[1..2]));

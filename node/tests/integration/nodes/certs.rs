@@ -400,6 +400,7 @@ async fn a_peer_connection_requires_the_certificate_of_the_node_named_in_its_han
         let channel = channel(authority.path(), shown, settings.peer_listen).await?;
         let frame = v1::PeerFrame {
             body: Some(peer_frame::Body::Hello(hello.clone())),
+            mark: None,
         };
         let frames = tokio_stream::iter([frame]);
         let answered = PeerClient::new(channel).link(frames).await;

@@ -167,7 +167,7 @@ impl OldPeer {
 
 fn frames(hello: &v1::PeerHello) -> [PeerFrame; 1] {
     let body = Some(Body::Hello(hello.clone()));
-    [PeerFrame { body }]
+    [PeerFrame { body, mark: None }]
 }
 
 #[tonic::async_trait]

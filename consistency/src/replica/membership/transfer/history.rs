@@ -49,7 +49,7 @@ struct OpenRequest {
     round: u64,
     /// Whether the request is for entries, or only for the horizons.
     wants_entries: bool,
-    retry_at: Duration,
+    sent_at: Duration,
 }
 
 impl HistoryCopies {
@@ -133,7 +133,10 @@ impl Replica {
             return;
         }
         let (now, requests) = (step.now.monotonic, &self.membership.moving.history.requests);
-        let overdue = requests.iter().filter(|it| now >= it.1.retry_at);
+        let overdue = requests.iter().filter(|(_, it)| {
+            let queued = self.bulk_extension(it.peer, it.sent_at);
+            now >= it.sent_at + Duration::from_millis(TRANSFER_AGAIN_MS) + queued
+        });
         let waiting = self
             .shards_awaiting_history()
             .filter(|it| !requests.contains_key(it));
@@ -241,7 +244,7 @@ impl Replica {
             peer,
             round,
             wants_entries,
-            retry_at: now + Duration::from_millis(TRANSFER_AGAIN_MS),
+            sent_at: now,
         };
         self.membership.moving.history.requests.insert(shard, open);
         self.send(

@@ -1,0 +1,209 @@
+//! Runs a link over a network with a rate, a delay and a buffer without limit, in steps of a millisecond.
+
+use super::class::Role;
+use super::*;
+use crate::key::ShardId;
+use crate::limits::flow::{LINK_QUEUE_BYTES_MAX, PUSH_QUEUE_BYTES_MAX};
+
+const MBIT: usize = 125;
+const ROUND_TRIP_MS: u64 = 90;
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn label(role: Role, keyspace: u16) -> Label {
+    let keyspace = Some(KeyspaceId(keyspace));
+    Label { role, keyspace }
+}
+
+fn shard(index: u16) -> ShardId {
+    let keyspace = KeyspaceId(0);
+    ShardId { keyspace, index }
+}
+
+/// A link whose messages are their times of sending.
+struct Path {
+    link: Link<u64>,
+    now_ms: u64,
+    bytes_per_ms: usize,
+    round_trip_ms: u64,
+    busy_until_us: u64,
+    acknowledgements: VecDeque<(u64, u64)>,
+    /// The bytes that each class has sent.
+    sent: [usize; 3],
+    /// The longest time that an urgent message has spent in queues.
+    urgent_wait_ms: u64,
+    reports: usize,
+}
+
+impl Path {
+    fn new(bytes_per_ms: usize) -> Path {
+        let mut link = Link::default();
+        link.start(false);
+        let mut path = Path {
+            link,
+            now_ms: 0,
+            bytes_per_ms,
+            round_trip_ms: ROUND_TRIP_MS,
+            busy_until_us: 0,
+            acknowledgements: VecDeque::new(),
+            sent: [0; 3],
+            urgent_wait_ms: 0,
+            reports: 0,
+        };
+        path.run(1000, &[]);
+        path
+    }
+
+    /// Sends a small message every 50 ms, and keeps messages of these roles and sizes waiting. Returns the used part of the capacity.
+    fn run(&mut self, for_ms: u64, loads: &[(Role, usize)]) -> f64 {
+        (self.sent, self.urgent_wait_ms, self.reports) = ([0; 3], 0, 0);
+        for _ in 0..for_ms {
+            self.now_ms += 1;
+            let now = ms(self.now_ms);
+            while let Some(mark) = self.acknowledgements.pop_front_if(|it| it.0 <= self.now_ms) {
+                self.reports += usize::from(self.link.acknowledge(now, mark.1).is_some());
+            }
+            if self.now_ms.is_multiple_of(50) {
+                self.link.push(now, Label::CONTROL, 200, self.now_ms);
+            }
+            for (role, bytes) in loads {
+                let label = label(*role, 0);
+                while self.link.queued_bytes(label.class(*bytes)) < 1 << 20 {
+                    assert!(self.link.push(now, label, *bytes, self.now_ms));
+                }
+            }
+            while let Some(piece) = self.link.pop(None) {
+                self.transmit(&piece);
+            }
+        }
+        self.sent.iter().sum::<usize>() as f64 / (self.bytes_per_ms as u64 * for_ms) as f64
+    }
+
+    fn transmit(&mut self, piece: &Piece<u64>) {
+        self.busy_until_us = self.busy_until_us.max(self.now_ms * 1000);
+        self.busy_until_us += (piece.bytes * 1000 / self.bytes_per_ms) as u64;
+        let left_at_ms = self.busy_until_us / 1000;
+        self.sent[piece.class as usize] += piece.bytes;
+        if let (Class::Urgent, Some(since_ms)) = (piece.class, piece.message) {
+            self.urgent_wait_ms = self.urgent_wait_ms.max(left_at_ms - since_ms);
+        }
+        if let Some(mark) = self.link.sent(ms(self.now_ms), piece.bytes) {
+            let at_ms = left_at_ms + self.round_trip_ms;
+            self.acknowledgements.push_back((at_ms, mark.sent_bytes));
+        }
+    }
+}
+
+const COPY: (Role, usize) = (Role::Copy, 1 << 20);
+
+#[test]
+fn bulk_data_fills_a_link_of_any_rate_and_delays_small_messages_by_less_than_a_round_trip() {
+    for mbit in [10, 20, 100, 250] {
+        let mut path = Path::new(mbit * MBIT);
+        let used = path.run(60_000, &[COPY]);
+        let waited = path.urgent_wait_ms;
+        assert!(used > 0.9 && waited < ROUND_TRIP_MS, "{mbit}: {used}, {waited} ms");
+    }
+}
+
+#[test]
+fn the_window_follows_a_change_of_the_rate_and_of_the_route() {
+    let mut path = Path::new(100 * MBIT);
+    path.run(5000, &[COPY]);
+    for (mbit, round_trip_ms) in [(10, 90), (100, 90), (100, 200), (20, 30)] {
+        (path.bytes_per_ms, path.round_trip_ms) = (mbit * MBIT, round_trip_ms);
+        path.run(15_000, &[COPY]);
+        let (used, waited) = (path.run(5000, &[COPY]), path.urgent_wait_ms);
+        assert!(used > 0.8 && waited < 100, "{mbit}, {round_trip_ms}: {used}, {waited} ms");
+    }
+}
+
+#[test]
+fn an_idle_link_reports_nothing_and_keeps_its_window() {
+    let mut path = Path::new(100 * MBIT);
+    path.run(5000, &[COPY]);
+    path.run(2000, &[]);
+    let window = path.link.limit(Class::Bulk);
+    path.round_trip_ms += 15;
+    path.run(60_000, &[]);
+    assert_eq!((path.reports, path.link.limit(Class::Bulk)), (0, window));
+}
+
+#[test]
+fn bulk_data_gets_a_quarter_beside_large_requests_or_a_flood_of_small_ones() {
+    for bytes in [100_000, 1000] {
+        let mut path = Path::new(10 * MBIT);
+        path.run(20_000, &[COPY, (Role::Request, bytes)]);
+        let share = path.sent[2] as f64 / path.sent.iter().sum::<usize>() as f64;
+        assert!((0.2..0.3).contains(&share), "{bytes}: {share}");
+    }
+}
+
+/// A link whose window is full.
+fn full() -> Link<u64> {
+    let mut link = Link::default();
+    link.start(false);
+    link.sent(ms(0), 1 << 16);
+    link
+}
+
+fn drain(link: &mut Link<u64>) -> Vec<u64> {
+    link.acknowledge(ms(90), u64::MAX);
+    let messages = std::iter::from_fn(|| link.pop(None)).filter_map(|it| it.message);
+    let messages = messages.collect();
+    assert!(link.is_empty());
+    messages
+}
+
+#[test]
+fn the_entries_of_one_keyspace_stay_in_order_and_do_not_wait_for_another_keyspace() {
+    let mut link = full();
+    for (number, keyspace, bytes) in [(1, 0, 500_000), (2, 0, 100), (3, 1, 100), (4, 1, 100)] {
+        assert!(link.push(ms(0), label(Role::Log(shard(0)), keyspace), bytes, number));
+    }
+    assert_eq!(drain(&mut link), [1, 3, 4, 2]);
+}
+
+#[test]
+fn the_reply_to_a_pull_replaces_the_pushes_of_its_shard() {
+    let mut link = full();
+    let entries = |more| Role::Entries {
+        shard: shard(0),
+        more,
+    };
+    let (push, other) = (Role::Push(shard(0)), Role::Push(shard(1)));
+    let roles = [push, other, entries(true), push, other, entries(false), push];
+    for (number, role) in roles.into_iter().enumerate() {
+        link.push(ms(0), label(role, 0), 100, number as u64);
+    }
+    let vectors = (0..3).map(|it| (shard(it), Vec::new())).collect();
+    let mut reply = Message::ExchangeReply { vectors };
+    link.omit_queued(&mut reply);
+    let vectors = vec![(shard(2), Vec::new())];
+    assert_eq!(reply, Message::ExchangeReply { vectors });
+    assert_eq!(drain(&mut link), [1, 2, 4, 5, 6]);
+}
+
+#[test]
+fn a_full_link_drops_pushes_first_and_urgent_messages_last() {
+    let mut link = full();
+    let mut fill = |label, bytes| (0..).take_while(|_| link.push(ms(0), label, bytes, 0)).count();
+    let pushes = fill(label(Role::Push(shard(0)), 0), 10_000);
+    assert!(pushes * 10_000 <= PUSH_QUEUE_BYTES_MAX);
+    let rest = [label(Role::Copy, 0), label(Role::Request, 0), Label::CONTROL];
+    let rest = rest.map(|it| fill(it, 10_000));
+    assert!(rest.iter().all(|it| *it > 100), "{rest:?}");
+    assert!((pushes + rest.iter().sum::<usize>()) * 10_000 <= LINK_QUEUE_BYTES_MAX);
+}
+
+#[test]
+fn a_peer_that_acknowledges_nothing_gets_whole_messages_in_order() {
+    let mut link = Link::default();
+    link.push(ms(0), label(Role::Copy, 0), 1 << 20, 1);
+    link.push(ms(0), Label::CONTROL, 100, 2);
+    assert_eq!(link.sent(ms(0), 10 << 20), None);
+    assert_eq!(link.pop(None).map(|it| (it.message, it.left)), Some((Some(1), 0)));
+    assert_eq!(drain(&mut link), [2]);
+}

@@ -1,0 +1,132 @@
+//! Finds the number of bytes that keeps a link full without a long queue in the network.
+//!
+//! A mark that was sent with `n` bytes in flight and is acknowledged after `t` shows that the link carries at least `n / t`. The window is
+//! what the link carries at that rate in its *base*, the round trip without queues, plus a short allowance for queueing. While the link has
+//! spare capacity, `t` is the base, so the window grows. Once the link is full, `t` grows with `n`, so the window stays. This is the rule of
+//! FAST TCP (Wei et al. 2006). Like LEDBAT (RFC 6817), it yields to a growing delay before the network drops packets.
+//!
+//! Two rules come from BBR (Cardwell et al. 2016). The window shrinks only if the link had a queue for a whole period, so an idle link
+//! keeps its window. And a link that is never empty pauses briefly to measure its base, because the route may have changed.
+
+use std::time::Duration;
+
+use crate::limits::flow::{
+    BASE_LASTS, FIRST_WINDOW_BYTES, LEAST_QUEUEING, LEAST_WINDOW_BYTES, REGION_WINDOW_BYTES,
+    WINDOW_BYTES_MAX, WINDOW_PERIOD_MIN, WINDOW_STEP_BYTES,
+};
+
+#[derive(Debug)]
+pub(super) struct Window {
+    bytes: usize,
+    least_bytes: usize,
+    /// The shortest round trip, and when a sample last came close to it.
+    base: Duration,
+    base_at: Duration,
+    newest_trip: Duration,
+    /// Whether the link is pausing for this period, to measure its base.
+    is_pausing: bool,
+    period: Period,
+}
+
+/// The extremes of the samples since `began`.
+#[derive(Debug)]
+struct Period {
+    began: Duration,
+    least_trip: Duration,
+    least_in_flight: usize,
+    best_window: usize,
+}
+
+impl Period {
+    fn new(began: Duration) -> Period {
+        Period {
+            began,
+            least_trip: Duration::MAX,
+            least_in_flight: usize::MAX,
+            best_window: 0,
+        }
+    }
+}
+
+impl Window {
+    pub(super) fn new(is_in_region: bool) -> Window {
+        let least_bytes = match is_in_region {
+            true => REGION_WINDOW_BYTES,
+            false => LEAST_WINDOW_BYTES,
+        };
+        Window {
+            bytes: FIRST_WINDOW_BYTES.max(least_bytes),
+            least_bytes,
+            base: Duration::MAX,
+            base_at: Duration::ZERO,
+            newest_trip: Duration::ZERO,
+            is_pausing: false,
+            period: Period::new(Duration::ZERO),
+        }
+    }
+
+    /// The bytes that may be in flight now.
+    pub(super) fn bytes(&self) -> usize {
+        match self.is_pausing {
+            true => self.least_bytes,
+            false => self.bytes,
+        }
+    }
+
+    /// The bytes that fill the link.
+    pub(super) fn estimate(&self) -> usize {
+        self.bytes
+    }
+
+    /// The time that the newest sample has spent in queues, or zero if that is too little to tell from noise.
+    pub(super) fn delay(&self) -> Duration {
+        let delay = self.newest_trip.saturating_sub(self.base);
+        match delay > self.queueing() {
+            true => delay,
+            false => Duration::ZERO,
+        }
+    }
+
+    /// The queue in the network that the window aims at.
+    fn queueing(&self) -> Duration {
+        (self.base / 4).max(LEAST_QUEUEING)
+    }
+
+    /// Takes the round trip of a mark that was sent with this many bytes in flight.
+    pub(super) fn sample(&mut self, now: Duration, in_flight: usize, trip: Duration) {
+        (self.base, self.newest_trip) = (self.base.min(trip), trip);
+        let horizon = self.base + self.queueing();
+        let fastest_growth = in_flight + in_flight / 2;
+        let carried = if trip <= self.base + self.queueing() / 4 {
+            self.base_at = now;
+            fastest_growth
+        } else {
+            let carried = in_flight as u128 * horizon.as_micros() / trip.as_micros();
+            fastest_growth.min(carried as usize)
+        };
+        let window = (carried + WINDOW_STEP_BYTES).clamp(self.least_bytes, WINDOW_BYTES_MAX);
+        self.bytes = self.bytes.max(window);
+        let period = &mut self.period;
+        period.least_trip = period.least_trip.min(trip);
+        period.least_in_flight = period.least_in_flight.min(in_flight);
+        period.best_window = period.best_window.max(window);
+        if now >= period.began + (2 * horizon).max(WINDOW_PERIOD_MIN) {
+            self.end_period(now);
+        }
+    }
+
+    fn end_period(&mut self, now: Duration) {
+        let period = std::mem::replace(&mut self.period, Period::new(now));
+        if std::mem::take(&mut self.is_pausing) {
+            (self.base, self.base_at) = (period.least_trip, now);
+            return;
+        }
+        // A delay with few bytes in flight is not this link's queue.
+        let had_queue = period.least_trip > self.base + self.queueing() / 2
+            && period.least_in_flight >= self.least_bytes / 2;
+        if had_queue {
+            self.bytes = period.best_window;
+            self.is_pausing = now >= self.base_at + BASE_LASTS;
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Admits strong writes to the links between nodes.
+//!
+//! A link that is offered more than it carries delays every write beyond its deadline, and then carries only writes that nobody waits for.
+//! So a node limits the bytes of its batches in progress to a few windows of its links ([`crate::flow`]). A further row waits for its turn
+//! before anything is written or sent. A write that has waited for half of its time is rejected, which leaves the other half to the writes
+//! that start.
+//!
+//! Small and large batches have separate shares, so that a small write does not wait for a large one. A batch that ends a transaction
+//! never waits, because rows stay locked until it is chosen.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::flow::Class;
+use crate::key::{Row, ShardId};
+use crate::limits::flow::{
+    LEAST_WINDOW_BYTES, SATURATED_WRITE_WINDOWS, WRITE_BYTES_MIN, WRITE_OVERHEAD_BYTES,
+    WRITE_WINDOWS,
+};
+use crate::register::intent::IntentStep;
+use crate::request::{Command, Reason};
+
+use crate::replica::internal_events::InternalEvent;
+use crate::replica::pending::JobId;
+use crate::replica::step::Step;
+use crate::replica::strong::coordinator::payload;
+use crate::replica::{Replica, Timer};
+
+const SATURATED: &str = "the links to the other replicas are saturated; nothing was applied. Retry later, or write fewer bytes per \
+    second";
+
+/// The batches of one class.
+#[derive(Debug, Default)]
+pub(super) struct LinkShare {
+    /// The bytes of the batches in progress.
+    used: usize,
+    /// The rows that wait to start a batch, oldest first. A row may have stopped waiting.
+    waiting: VecDeque<Row>,
+}
+
+/// A coordinator's use of the links.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum LinkUse {
+    #[default]
+    Idle,
+    Waiting,
+    /// The batch in progress counts as this many bytes.
+    Admitted(usize),
+}
+
+impl Replica {
+    fn link_share(&mut self, bytes: usize) -> &mut LinkShare {
+        &mut self.strong.link_shares[Class::of_request(bytes) as usize]
+    }
+
+    /// Returns whether a row may start its next batch now. Otherwise the row waits, until [`Replica::start_waiting_rows`] starts it.
+    pub(super) fn admit_batch(&mut self, step: &Step<'_>, row: &Row) -> bool {
+        let Some(coordinator) = self.strong.coordinators.get(row) else {
+            return false;
+        };
+        let state = coordinator.link_use;
+        if matches!(state, LinkUse::Admitted(_)) {
+            return true;
+        }
+        let (bytes, may_wait) = self.next_batch_size(row);
+        let is_first = state == LinkUse::Idle && self.link_share(bytes).waiting.is_empty();
+        if !may_wait || (is_first && self.has_room(step.now.monotonic, row.shard(), bytes)) {
+            self.use_links(row, bytes);
+            return true;
+        }
+        if state == LinkUse::Idle {
+            self.link_share(bytes).waiting.push_back(row.clone());
+            self.set_link_use(row, LinkUse::Waiting);
+        }
+        // The other writes of a waiting row have their timers already.
+        let queue = self.strong.coordinators.get(row).map(|it| &it.queue);
+        let newest = queue.into_iter().flatten().rev().copied();
+        let count = if state == LinkUse::Idle { usize::MAX } else { 1 };
+        for id in Vec::from_iter(newest.take(count)) {
+            let now = step.now.monotonic;
+            self.set_timer(now + self.time_left(id, now) / 2, Timer::Saturated(id));
+        }
+        false
+    }
+
+    /// The approximate bytes of a row's next batch, and whether that batch may wait.
+    fn next_batch_size(&self, row: &Row) -> (usize, bool) {
+        let Some(coordinator) = self.strong.coordinators.get(row) else {
+            return (0, false);
+        };
+        let caps = &self.batches.caps;
+        let jobs = coordinator.queue.iter().filter_map(|id| self.jobs.get(id));
+        let (mut bytes, mut count) = (0, 0);
+        let mut may_wait = coordinator.handed.is_empty() && coordinator.back.is_empty();
+        for job in jobs.take(caps.group_operations) {
+            if bytes < caps.group_bytes {
+                bytes += payload(&job.request.command);
+                count += 1;
+            }
+            may_wait &= !ends_transaction(&job.request.command);
+        }
+        (bytes + WRITE_OVERHEAD_BYTES, may_wait && count > 0)
+    }
+
+    /// Whether a batch of this size fits into its share. A batch that is larger than the share runs alone.
+    fn has_room(&mut self, now: Duration, shard: ShardId, bytes: usize) -> bool {
+        let used = self.link_share(bytes).used;
+        used == 0
+            || used + bytes <= SATURATED_WRITE_WINDOWS * LEAST_WINDOW_BYTES
+            || used + bytes <= self.link_share_bytes(now, shard)
+    }
+
+    fn link_share_bytes(&self, now: Duration, shard: ShardId) -> usize {
+        let Some(voters) = self.shards.get(&shard).map(|it| it.voters()) else {
+            return usize::MAX;
+        };
+        let links = || voters.nodes().filter_map(|it| Some(&self.peers.get(&it)?.link));
+        let is_free = |node| {
+            let peer = self.peers.get(&node);
+            peer.is_none_or(|it| it.reachable(now) && !it.link.is_saturated(now))
+        };
+        let saturated = links().filter(|it| it.is_saturated(now));
+        match saturated.map(|it| it.window).max() {
+            Some(window) if !voters.reached(is_free) => SATURATED_WRITE_WINDOWS * window,
+            _ => links()
+                .map(|it| (WRITE_WINDOWS * it.window).max(WRITE_BYTES_MIN))
+                .max()
+                .unwrap_or(usize::MAX),
+        }
+    }
+
+    /// The class of the messages that carry a row's batch.
+    pub(super) fn class_of_batch(&self, row: &Row) -> Class {
+        match self.strong.coordinators.get(row).map(|it| it.link_use) {
+            Some(LinkUse::Admitted(bytes)) => Class::of_request(bytes),
+            _ => Class::Urgent,
+        }
+    }
+
+    fn set_link_use(&mut self, row: &Row, link_use: LinkUse) {
+        if let Some(coordinator) = self.strong.coordinators.get_mut(row) {
+            coordinator.link_use = link_use;
+        }
+    }
+
+    fn use_links(&mut self, row: &Row, bytes: usize) {
+        self.link_share(bytes).used += bytes;
+        self.set_link_use(row, LinkUse::Admitted(bytes));
+    }
+
+    /// Returns the share of a row whose batch has ended, or has left for the row's owner.
+    pub(super) fn release_links(&mut self, row: &Row) {
+        let coordinator = self.strong.coordinators.get(row);
+        if let Some(LinkUse::Admitted(bytes)) = coordinator.map(|it| it.link_use) {
+            self.set_link_use(row, LinkUse::Idle);
+            self.link_share(bytes).used -= bytes;
+        }
+    }
+
+    /// Makes the waiting rows start later in this step, if they fit.
+    pub(super) fn wake_waiting_rows(&self, step: &mut Step<'_>) {
+        let shares = &self.strong.link_shares;
+        if shares.iter().any(|it| !it.waiting.is_empty()) {
+            step.emit(InternalEvent::LinksFreed);
+        }
+    }
+
+    /// Starts the batches of the waiting rows that now fit.
+    pub(crate) fn start_waiting_rows(&mut self, step: &mut Step<'_>) {
+        for class in 0..self.strong.link_shares.len() {
+            while let Some(row) = self.strong.link_shares[class].waiting.front().cloned() {
+                let coordinator = self.strong.coordinators.get(&row);
+                let is_waiting = coordinator.is_some_and(|it| it.link_use == LinkUse::Waiting);
+                let (bytes, may_wait) = self.next_batch_size(&row);
+                if is_waiting && may_wait && !self.has_room(step.now.monotonic, row.shard(), bytes) {
+                    break;
+                }
+                self.strong.link_shares[class].waiting.pop_front();
+                if is_waiting {
+                    self.use_links(&row, bytes);
+                    self.start_next_batch(step, &row);
+                }
+            }
+        }
+    }
+
+    /// Rejects a write that still waits for the links.
+    pub(crate) fn on_saturated_timer(&mut self, step: &mut Step<'_>, id: JobId) {
+        let row = self.jobs.get(&id).and_then(|it| it.request.command.row());
+        let coordinator = row.and_then(|it| self.strong.coordinators.get(it));
+        let is_waiting = coordinator
+            .is_some_and(|it| it.link_use == LinkUse::Waiting && it.queue.contains(&id));
+        if is_waiting && !self.may_be_applied(id) {
+            self.refuse(step, id, Reason::Overloaded, SATURATED);
+            self.wake_waiting_rows(step);
+        }
+    }
+}
+
+fn ends_transaction(command: &Command) -> bool {
+    matches!(command, Command::Intent(_, step)
+        if !matches!(step, IntentStep::Read | IntentStep::Prepare(_) | IntentStep::Claim(_)))
+}
