@@ -56,6 +56,9 @@ pub(super) fn finish(dir: &Path, store: &dyn Store) -> Result<(), OpenError> {
             "migrated the store to a newer stored format"
         );
     }
+    if dir.join(MARKER).exists() {
+        return Ok(());
+    }
     mark_migrated(dir)
 }
 
