@@ -181,6 +181,12 @@ struct ClientRequest {
     status: Status,
 }
 
+/// Whether a node treats a transaction's call as a possible retry. Every fifth request stands for an HTTP or unary gRPC request, whose
+/// calls have no attempt number. The other requests stand for those of an SDK, which numbers its calls.
+fn may_be_retry(call: CallId) -> bool {
+    call.number > 1 || call.request.is_multiple_of(5)
+}
+
 /// The clients of a run with queues, and their history.
 #[derive(Debug)]
 pub(super) struct Queues {
@@ -329,9 +335,7 @@ impl Queues {
                 }
                 self.pending.insert(world.send_request(node, plain), id);
             }
-            Body::Transaction(..) => {
-                self.send_transaction(world, id, node, CLIENT_US, id.number > 1)
-            }
+            Body::Transaction(..) => self.send_transaction(world, id, node, CLIENT_US),
         }
         let is_down = world.nodes.get(&node).is_none_or(|it| it.replica.is_none());
         let may_hurry = !self.settings.is_calm && world.now_us < world.profile.load_us;
@@ -343,14 +347,7 @@ impl Queues {
         world.schedule(patience_us, Scheduled::Client(ClientEvent::Timeout(id)));
     }
 
-    fn send_transaction(
-        &self,
-        world: &mut World,
-        id: CallId,
-        node: NodeId,
-        delay_us: u64,
-        is_marked: bool,
-    ) {
+    fn send_transaction(&self, world: &mut World, id: CallId, node: NodeId, delay_us: u64) {
         let Body::Transaction(items, request_id, context) = &self.requests[id.request].body else {
             return;
         };
@@ -358,7 +355,7 @@ impl Queues {
             items.iter().map(Item::target).collect(),
             Duration::from_micros(CALL_DEADLINE_US),
         );
-        (call.request_id, call.may_be_retry) = (Some(*request_id), is_marked);
+        (call.request_id, call.may_be_retry) = (Some(*request_id), may_be_retry(id));
         (call.context, call.digests) = (context.clone(), Item::sum_of_digests(items));
         call.needs_etags = id.request.is_multiple_of(2);
         world.schedule_at_host(delay_us, node, HostEvent::Call(id, call));

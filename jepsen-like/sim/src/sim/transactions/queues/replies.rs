@@ -14,7 +14,7 @@ use hansa_consistency::transaction::{
 use hansa_consistency::value::State;
 
 use super::checker::{Effect, Step, stamp_of};
-use super::{Body, Queues, Status};
+use super::{Body, Queues, Status, may_be_retry};
 use crate::sim::outcomes::copy_delay_us;
 use crate::sim::rare::Case;
 use crate::sim::sdk::update_session;
@@ -321,9 +321,9 @@ impl Queues {
             Err(failed) => return self.failed(world, call, &failed.refusal),
         };
         self.end(world, number, status, true);
-        // A first call that fails its condition leaves no record, so a copy would be evaluated again.
+        // The failure of an SDK's first call has no record. An SDK sends that call only once, and does not retry after its reply.
         if writes
-            && (result.is_ok() || call.number > 1)
+            && (result.is_ok() || may_be_retry(call))
             && let Some(delay_us) = copy_delay_us(&mut self.random)
             && world.now_us + delay_us < world.profile.load_us
         {
@@ -332,7 +332,7 @@ impl Queues {
                 ..call
             };
             let node = self.any_node(world);
-            self.send_transaction(world, copy, node, delay_us, true);
+            self.send_transaction(world, copy, node, delay_us);
         }
     }
 
@@ -372,7 +372,7 @@ impl Queues {
                 continue;
             };
             let item = &items[failure.index];
-            if call.number == 1 {
+            if !may_be_retry(call) {
                 self.check_condition(call.request, item, read, false);
             }
             self.note_shown(call.request, &item.row, read);
