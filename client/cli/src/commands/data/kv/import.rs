@@ -73,6 +73,9 @@ const AHEAD: usize = 64;
 /// No further line is read while the unfinished writes have this many bytes.
 const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 
+/// The import fails if its writes get `OVERLOADED` for this long, and none is applied meanwhile.
+const OVERLOAD_PATIENCE: Duration = Duration::from_secs(30);
+
 /// The writes in flight, and the outcomes of the finished writes.
 struct Import<'a> {
     work: &'a KvContext<'a>,
@@ -84,6 +87,8 @@ struct Import<'a> {
     requests: HashMap<Id, (Request, Option<Instant>)>,
     unfinished_bytes: usize,
     applied: u64,
+    /// The time of the first `OVERLOADED` since a line was last applied.
+    overloaded_since: Option<Instant>,
     /// The number of lines that were skipped because their `expires_at_ms` has passed or is about to pass.
     expired: u64,
     /// The number of records that `--last-wins` leaves out.
@@ -257,6 +262,7 @@ impl<'a> Import<'a> {
             requests: HashMap::new(),
             unfinished_bytes: 0,
             applied: 0,
+            overloaded_since: None,
             expired: 0,
             overwritten,
             failed: Vec::new(),
@@ -369,7 +375,18 @@ impl<'a> Import<'a> {
         match outcome {
             Outcome::Applied => {
                 self.applied += 1;
+                self.overloaded_since = None;
+                self.batcher.speed_up();
                 self.end_line(&line);
+            }
+            Outcome::Overloaded(error) => {
+                let since = *self.overloaded_since.get_or_insert_with(Instant::now);
+                if since.elapsed() < OVERLOAD_PATIENCE {
+                    self.batcher.slow_down();
+                    self.batcher.push_single(line);
+                } else {
+                    self.record(line, Outcome::Failed(error, None));
+                }
             }
             Outcome::SendAlone(error) => {
                 let keyspace = &line.write.keyspace;

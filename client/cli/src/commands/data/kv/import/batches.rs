@@ -64,6 +64,8 @@ pub(super) struct Batcher {
     keyspaces: BTreeMap<String, KeyspaceQueue>,
     singles: VecDeque<Line>,
     singles_max: usize,
+    /// The amount by which `singles_max` is lowered, because the cluster is overloaded.
+    singles_withheld: usize,
     /// The limit on lines in flight.
     pub(super) concurrency: usize,
     in_flight: usize,
@@ -87,6 +89,7 @@ impl Batcher {
             keyspaces: BTreeMap::new(),
             singles: VecDeque::new(),
             singles_max: concurrency.unwrap_or(SINGLES_DEFAULT),
+            singles_withheld: 0,
             concurrency: concurrency.unwrap_or(BATCHES_MAX * BATCH_ITEMS_MAX),
             in_flight: 0,
             queued: 0,
@@ -125,6 +128,16 @@ impl Batcher {
         self.singles.push_back(line);
     }
 
+    /// Halves the limit on single writes in flight, down to one.
+    pub(super) fn slow_down(&mut self) {
+        self.singles_withheld += (self.singles_max - self.singles_withheld) / 2;
+    }
+
+    /// Raises a lowered limit on single writes in flight by one.
+    pub(super) fn speed_up(&mut self) {
+        self.singles_withheld = self.singles_withheld.saturating_sub(1);
+    }
+
     /// Sends all further lines of a keyspace alone. Returns whether they were sent in batches until now.
     pub(super) fn stop_batching(&mut self, keyspace: &str) -> bool {
         self.keyspaces.get_mut(keyspace).is_some_and(|queue| {
@@ -138,7 +151,7 @@ impl Batcher {
         let (keyspace, lines) = if self.singles.is_empty() {
             let (keyspace, lines) = self.next_batch()?;
             (Some(keyspace), lines)
-        } else if self.in_flight < self.singles_max {
+        } else if self.in_flight + self.singles_withheld < self.singles_max {
             (None, vec![self.singles.pop_front()?])
         } else {
             return None;
@@ -256,6 +269,16 @@ mod tests {
             [16, 32, 64, 128, 256, 512, 1000]
         );
         assert_eq!([TIMEOUT / 2; 3].map(&mut send), [1000, 500, 250]);
+    }
+
+    #[test]
+    fn import_sends_fewer_single_writes_while_the_cluster_is_overloaded() {
+        let mut batcher = filled(None, 100, 1);
+        batcher.stop_batching("ks");
+        (0..100).for_each(|_| batcher.slow_down());
+        assert_eq!(started(&mut batcher).len(), 1);
+        (0..100).for_each(|_| batcher.speed_up());
+        assert_eq!(started(&mut batcher).len(), SINGLES_DEFAULT - 1);
     }
 
     #[test]

@@ -9,11 +9,16 @@ use crate::commands::data::kv::line::{Change, Write};
 use crate::commands::data::kv::write::living;
 use crate::commands::data::kv::{KvContext, call};
 
+/// The pause of a single write after `OVERLOADED`. The SDK does not pause for a node that keeps rejecting requests.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+
 /// The result of one line.
 pub(super) enum Outcome {
     Applied,
     /// The line was not applied, but may succeed as a single write, which the SDK routes and retries automatically.
     SendAlone(Error),
+    /// A single write was rejected with `OVERLOADED`, and may be sent again.
+    Overloaded(Error),
     /// The error, and the ID for `--request-id` if the line may have been applied.
     Failed(Error, Option<Unfinished>),
 }
@@ -60,7 +65,17 @@ pub(super) fn send(
 ) -> Pin<Box<dyn Future<Output = Vec<Outcome>> + Send>> {
     if let [(write, left)] = *writes {
         let call = call_of(work, write.clone(), left);
-        return Box::pin(async { vec![call.await.map_or_else(failed, |_| Outcome::Applied)] });
+        return Box::pin(async {
+            let outcome = match call.await {
+                Ok(_) => Outcome::Applied,
+                Err(error) if error.reason() == "OVERLOADED" && error.applied() == Applied::No => {
+                    tokio::time::sleep(OVERLOAD_PAUSE).await;
+                    Outcome::Overloaded(error)
+                }
+                Err(error) => failed(error),
+            };
+            vec![outcome]
+        });
     }
     let items = writes.iter().map(|(write, left)| item_of(write, *left));
     let (call, count) = (
