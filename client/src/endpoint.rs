@@ -21,6 +21,7 @@ use crate::dial::{Address, Certs};
 use crate::error::{Applied, Error, ErrorKind};
 use crate::hedge::Hedges;
 use crate::pipe::{SILENT_AFTER, Stream, StreamFailure, StreamSignal};
+use crate::retry_budget::RetryBudget;
 use crate::server_time::ServerTime;
 use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
@@ -194,6 +195,7 @@ pub(crate) struct Endpoint {
     pub(crate) url: String,
     /// Whether the endpoint came from the topology rather than from the application.
     pub(crate) is_discovered: bool,
+    pub(crate) retries: RetryBudget,
     configured_region: Option<String>,
     address: Address,
     connect_timeout: Duration,
@@ -221,6 +223,7 @@ impl Endpoint {
         Ok(Endpoint {
             url: url.to_owned(),
             is_discovered: false,
+            retries: RetryBudget::default(),
             configured_region: region,
             address,
             connect_timeout,

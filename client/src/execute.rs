@@ -256,6 +256,7 @@ pub(crate) async fn execute(
         let endpoint = &client.endpoint(index);
         let (ended, error) = match execution.attempt(index, place).await {
             Ok(reply) => {
+                endpoint.retries.succeeded();
                 pin_regional_home(client, &reply);
                 return Ok(reply);
             }
@@ -289,6 +290,9 @@ pub(crate) async fn execute(
         }
         if execution.continues_failover(ended, unknown) {
             continue;
+        }
+        if ended == AttemptFailure::RejectedTemporarily && !unknown {
+            execution.record_overload(index);
         }
         if place == RetryTarget::GiveUp
             || matches!(
@@ -510,6 +514,18 @@ impl<'a> CallExecution<'a> {
         true
     }
 
+    /// Charges a rejection to the endpoint's retry budget, and makes the call skip the endpoints whose budget is exhausted.
+    fn record_overload(&mut self, index: usize) {
+        let (client, now) = (self.client, Instant::now());
+        client.endpoint(index).retries.rejected(now);
+        let is_exhausted = |index: &usize| client.endpoint(*index).retries.is_exhausted(now);
+        if is_exhausted(&index) {
+            self.pauses = self.pauses.max(PAUSES_MAX);
+        }
+        let endpoints = client.order().into_iter();
+        self.tried.extend(endpoints.filter(is_exhausted));
+    }
+
     /// Whether another attempt is worthwhile.
     fn should_retry(&self, place: RetryTarget, unknown: bool) -> bool {
         let untried = || self.allowed(place).iter().any(|i| !self.tried.contains(i));
@@ -519,19 +535,20 @@ impl<'a> CallExecution<'a> {
     /// Whether to wait for an overloaded node. If the call has no pauses left, or the wait would exceed its deadline,
     /// the call tries another node instead.
     fn should_wait(&self, hint: Option<Duration>) -> bool {
-        let in_time = |hint| Instant::now() + hint < self.plan.deadline;
+        let in_time = |hint: Duration| Instant::now() + hint * 3 / 2 < self.plan.deadline;
         self.pauses < PAUSES_MAX && hint.is_none_or(in_time)
     }
 
-    /// Waits for the delay that the server suggested, or else with exponential backoff.
+    /// Waits for the delay that the server suggested and up to half as long again, or else with exponential backoff.
     async fn pause(&mut self, hint: Option<Duration>) {
         let [shortest, longest] = PAUSE;
         let pause = shortest
             .saturating_mul(1 << (2 * self.pauses.min(8)))
             .min(longest);
         self.pauses += 1;
-        let jitter = 0.5 + rand::random::<f64>() / 2.0;
-        sleep(hint.unwrap_or(pause.mul_f64(jitter))).await;
+        let jitter: f64 = 0.5 + rand::random::<f64>() / 2.0;
+        let hinted = hint.map(|it| it.mul_f64(0.5 + jitter));
+        sleep(hinted.unwrap_or(pause.mul_f64(jitter))).await;
     }
 
     /// Makes one attempt at one endpoint. A slow read is also sent to the next endpoint.

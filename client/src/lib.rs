@@ -57,7 +57,8 @@
 //! * After `QUORUM_UNREACHABLE`, a strong call tries each other region once.
 //! * After `RESIDENCY`, the client tries the endpoints in the regions that may serve the key.
 //! * After `OVERLOADED`, the client pauses and retries the same node. If the node stays overloaded,
-//!   the client tries the other endpoints.
+//!   the client tries the other endpoints. It skips the nodes that have been rejecting many of its
+//!   requests for more than a second.
 //! * After `RATE_LIMITED`, the client waits and retries the same node for as long as the deadline
 //!   allows.
 //! * After `UNAUTHENTICATED`, the client reconnects and retries once if it has a client
@@ -130,8 +131,9 @@
 //! 6. `pipe.rs`: multiplexes requests over one gRPC stream.
 //! 7. `wire.rs`: converts the reply to the types in `reply.rs` and `error.rs`.
 //!
-//! Four small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
-//! reads), `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
+//! Five small files refine the choice of endpoint and the decision to send: `hedge.rs` (slow
+//! reads), `retry_budget.rs` (overloaded nodes),
+//! `stall.rs` (stalled writes), `write_time.rs` (writes near their deadline) and
 //! `residency.rs` (keys that must stay in their regions). `pages.rs`, `changes.rs`, `consumer.rs`
 //! and `cache.rs` build on single calls, as do `fence.rs`, `projection.rs`, `index.rs`,
 //! `lock.rs` and `transaction.rs`. `admin.rs` calls one node directly. `keyspaces.rs` manages keyspaces
@@ -182,6 +184,7 @@ mod reply;
 mod request_ids;
 mod residency;
 mod retry;
+mod retry_budget;
 mod route;
 mod scope;
 mod server_time;

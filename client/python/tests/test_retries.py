@@ -7,6 +7,7 @@ import pytest
 
 import hansa
 from cluster import eventually, reserve_port
+from hansa._retry import RetryBudget
 from hansa.generated import admin_pb2
 from hansa.generated import kv_pb2 as pb
 
@@ -144,6 +145,39 @@ def test_busy_node_is_retried_after_its_hint(fakes, two_regions, background, rea
     assert second.node is eu
     second.reply()
     assert call.result().receipt.elapsed >= 0.099
+
+
+@pytest.mark.parametrize(("interval_ms", "successes", "is_exhausted"), [(1, 1, True), (100, 0, False), (1, 10, False)])
+def test_retry_budget_is_exhausted_only_while_many_requests_are_rejected(interval_ms, successes, is_exhausted):
+    budget = RetryBudget()
+    for now_ms in range(0, 10_000, interval_ms):
+        budget.rejected(now_ms / 1000)
+        for _ in range(successes):
+            budget.succeeded()
+    assert budget.is_exhausted(10) == is_exhausted
+    assert not budget.is_exhausted(12)
+
+
+def test_retry_budget_outlasts_a_short_burst():
+    budget = RetryBudget()
+    for _ in range(10_000):
+        budget.rejected(0)
+    assert not budget.is_exhausted(0.5)
+
+
+def test_node_with_an_exhausted_retry_budget_is_skipped(fakes, two_regions, background, monkeypatch):
+    client, eu, us = two_regions
+    exhausted = []
+    monkeypatch.setattr(RetryBudget, "rejected", lambda budget, _now: exhausted.append(budget))
+    monkeypatch.setattr(RetryBudget, "is_exhausted", lambda budget, _now: budget in exhausted)
+    call = background(client.put, "k", "a", "v")
+    for node in (eu, us):
+        request = fakes.next()
+        assert request.node is node
+        request.reject("OVERLOADED", grpc.StatusCode.RESOURCE_EXHAUSTED, retry_after_ms=100)
+    with pytest.raises(hansa.OverloadedError) as raised:
+        call.result()
+    assert raised.value.attempts == 2
 
 
 def test_concurrent_writes_use_separate_lanes_which_are_reused(fakes, two_regions, background):

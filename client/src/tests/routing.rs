@@ -242,6 +242,21 @@ async fn overload_is_reported_after_every_node_was_tried() {
 }
 
 #[tokio::test]
+async fn a_call_fails_over_immediately_if_the_retry_budget_of_its_node_is_exhausted() {
+    let (cluster, client) = three().await;
+    let nearest = client.endpoint(client.order()[0]);
+    // The rejections continue into the future, so that the debt outlasts a slow test.
+    let began = tokio::time::Instant::now() - Duration::from_secs(2);
+    for ms in (0..60_000).step_by(10) {
+        nearest.retries.rejected(began + Duration::from_millis(ms));
+    }
+    cluster.nodes[1].fault(refuse("OVERLOADED", 8));
+    let done = client.increment("stock", "k", 1).await.unwrap();
+    assert_eq!(done.receipt.attempts, 2);
+    assert_ne!(done.receipt.served_in, "eu-central");
+}
+
+#[tokio::test]
 async fn a_call_fails_over_immediately_if_its_node_cannot_serve() {
     for reason in ["STORE_FAILED", "SHUTTING_DOWN"] {
         let (cluster, client) = three().await;

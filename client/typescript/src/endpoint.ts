@@ -21,6 +21,7 @@ import { Admin, type TopologyReply } from "./generated/hansa/v1/admin_pb.js";
 import { SILENT_AFTER_MS } from "./liveness.js";
 import { Pipe, type PipeObserver } from "./pipe.js";
 import type { Lane } from "./request-ids.js";
+import { RetryBudget } from "./retry.js";
 import { ignore, Interrupted, jitter, Scope } from "./scope.js";
 import { statusError } from "./status.js";
 import * as wire from "./wire.js";
@@ -100,6 +101,7 @@ export class Endpoint {
     remote: new WriteHealth(),
     default: new WriteHealth(),
   };
+  readonly retries = new RetryBudget();
   #role: Role;
   #pipe: Pipe | undefined;
   /** The connection attempt in progress, which all calls share. */

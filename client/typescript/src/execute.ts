@@ -212,7 +212,9 @@ class Call {
       const endpoint = (this.#lastEndpoint = await this.#choose());
       this.#attempts += 1;
       try {
-        return await (this.#writeClass ? this.#write(endpoint, this.#writeClass) : this.#hedgedRead(endpoint));
+        const reply = await (this.#writeClass ? this.#write(endpoint, this.#writeClass) : this.#hedgedRead(endpoint));
+        endpoint.retries.succeeded();
+        return reply;
       } catch (failed) {
         if (!(failed instanceof FailedAttempt)) throw failed;
         this.#scope.throwIfEnded();
@@ -271,13 +273,22 @@ class Call {
       if (this.#mayServe(endpoint) || !this.router.order().some((it) => this.#mayServe(it))) return false;
     }
     if (this.#noQuorum) return true;
+    if (failure === "overloaded" && !this.#isUnknown) this.#recordOverload(endpoint);
     const mayPause = this.#pauses < PAUSES_MAX;
     if (!this.#isUnknown && !mayPause && this.#allowed().every((it) => this.#tried.has(it))) return false;
-    if (failure === "overloaded" && mayPause && (error.retryAfterMs ?? 0) < this.#leftMs) {
+    if (failure === "overloaded" && mayPause && 1.5 * (error.retryAfterMs ?? 0) < this.#leftMs) {
       this.#tried.delete(endpoint);
       await this.#pause(error.retryAfterMs);
     }
     return true;
+  }
+
+  /** Charges a rejection to the retry budget, and makes the call skip the endpoints whose budget is exhausted. */
+  #recordOverload(endpoint: Endpoint): void {
+    const now = performance.now();
+    endpoint.retries.rejected(now);
+    if (endpoint.retries.isExhausted(now)) this.#pauses = Math.max(this.#pauses, PAUSES_MAX);
+    for (const it of this.router.endpoints) if (it.retries.isExhausted(now)) this.#tried.add(it);
   }
 
   get #target(): RetryTarget {
@@ -339,7 +350,7 @@ class Call {
   #pause(hintMs?: number): Promise<void> {
     const backoff = Math.min(PAUSE_MIN_MS * 4 ** this.#pauses, PAUSE_MAX_MS);
     this.#pauses += 1;
-    return this.#scope.sleep(hintMs ?? jitter(backoff));
+    return this.#scope.sleep(hintMs === undefined ? jitter(backoff) : hintMs / 2 + jitter(hintMs));
   }
 
   /** Reads at one endpoint, and also at the next one if the first is slow. The first reply wins. */

@@ -76,3 +76,32 @@ export function failureOf(reason: string, needsMajority: boolean): Failure {
   if (reason === "RATE_LIMITED") return "limited";
   return NODE_REASONS.has(reason) ? "node" : "permanent";
 }
+
+const REJECTION_COST_MS = 50;
+const SUCCESS_REFUND_MS = 5;
+const DEBT_ALLOWED_MS = 2000;
+/** How long the debt may be higher, so that the calls of a short burst keep all their retries. */
+const BURST_ALLOWED_MS = 1000;
+
+/**
+ * Stops the retries to an endpoint that keeps returning `OVERLOADED`, so that they cannot sustain its overload.
+ * A rejection adds debt, which time and successes repay.
+ */
+export class RetryBudget {
+  #repaidAt = -Infinity;
+  #allowedAt = -Infinity;
+
+  rejected(now: number): void {
+    const debt = Math.max(this.#repaidAt - now, 0);
+    if (debt <= DEBT_ALLOWED_MS) this.#allowedAt = now;
+    this.#repaidAt = now + Math.min(debt + REJECTION_COST_MS, 2 * DEBT_ALLOWED_MS);
+  }
+
+  succeeded(): void {
+    this.#repaidAt -= SUCCESS_REFUND_MS;
+  }
+
+  isExhausted(now: number): boolean {
+    return this.#repaidAt > now + DEBT_ALLOWED_MS && now >= this.#allowedAt + BURST_ALLOWED_MS;
+  }
+}

@@ -6,7 +6,7 @@ import { describe, test } from "node:test";
 
 import { create } from "@bufbuild/protobuf";
 import * as grpc from "@grpc/grpc-js";
-import { Client } from "hansa-client";
+import { Client, HansaError } from "hansa-client";
 
 import { Applied, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, hang, HLC, oneNode, received, script, startNode, type FakeNode, type Request } from "./fake.js";
@@ -209,6 +209,23 @@ describe("retries", TIMEOUT, () => {
     await failure(client.put("k", "a", "v"), { applied: "no", attempts: 1 });
     node.handle = (it) => it.reject("DEADLINE_EXCEEDED", { applied: Applied.MAYBE });
     await failure(client.put("k", "a", "v"), { applied: "maybe", attempts: 1 });
+  });
+
+  test("retries stop while a node keeps rejecting many calls", async (t) => {
+    const [client, node] = await oneNode(t);
+    node.handle = (it) => it.reject("OVERLOADED", { retryAfterMs: 1 });
+    const isRetried = async () => {
+      const error = await client.get("k", "a").catch((thrown: unknown) => thrown);
+      assert.ok(error instanceof HansaError);
+      return error.reason !== "OVERLOADED" || error.attempts !== 1;
+    };
+    assert.ok(await isRetried());
+    for (;;) {
+      const retried = await Promise.all(Array.from({ length: 100 }, isRetried));
+      if (retried.includes(false)) break;
+    }
+    node.handle = (it) => it.succeed();
+    assert.equal((await client.put("k", "a", "v")).receipt.attempts, 1);
   });
 
   test("a watch restarts after its cursor has expired, and iteration survives temporary errors", async (t) => {

@@ -289,18 +289,28 @@ class Call:
             # If this endpoint is in an allowed region, the user is not.
             if self._may_hold_the_keys(endpoint) or not any(map(self._may_hold_the_keys, self.router.order())):
                 return False
+        if failure is Failure.OVERLOADED and not self.unknown:
+            self._record_overload(endpoint)
         may_pause = self._pauses < PAUSES_MAX
         if not self.unknown and not may_pause and self._tried.issuperset(self._allowed()):
             return False
-        if failure is Failure.OVERLOADED and may_pause and (error.retry_after or 0) < self._time_left():
+        if failure is Failure.OVERLOADED and may_pause and 1.5 * (error.retry_after or 0) < self._time_left():
             self._tried.discard(endpoint)
             await self._pause(error.retry_after)
         return True
 
+    def _record_overload(self, endpoint: Endpoint) -> None:
+        """Charges a rejection to the retry budget, and makes the call skip the endpoints whose budget is exhausted."""
+        now = monotonic()
+        endpoint.retries.rejected(now)
+        if endpoint.retries.is_exhausted(now):
+            self._pauses = max(self._pauses, PAUSES_MAX)
+        self._tried.update(it for it in self.router.endpoints if it.retries.is_exhausted(now))
+
     async def _pause(self, hint: float | None) -> None:
         pause = jitter(min(PAUSE_MIN * 4 ** min(self._pauses, 8), PAUSE_MAX))
         self._pauses += 1
-        await wait_for_event(self.router.shared.closed, hint or pause)
+        await wait_for_event(self.router.shared.closed, jitter(hint, 1, 1.5) if hint else pause)
 
     async def _connect(self, endpoint: Endpoint) -> Pipe:
         """Returns the endpoint's stream, if its handshake shows that the request may go there."""
@@ -341,6 +351,7 @@ class Call:
         if header.level == pb.LEVEL_REGIONAL:
             self.router.regional_home.pin(pipe.hello.region)
         if _wire.body_name(reply) == self._name:
+            endpoint.retries.succeeded()
             return reply
         if not reply.HasField("error"):
             raise AttemptFailed(Failure.PERMANENT, _wire.bad_reply("no" if is_read else "maybe"))

@@ -20,6 +20,7 @@ from ._credentials import Address, Credentials
 from ._errors import HansaError, InvalidError, closed, unreachable
 from ._grpc import Connection
 from ._pipe import SILENT_AFTER, Pipe
+from ._retry import RetryBudget
 from ._session_state import Lane
 from ._tasks import SilenceTimer, Tasks, jitter, join, log
 from ._timers import TimeLimit, sleep
@@ -106,6 +107,7 @@ class Endpoint:
         # The node missed a ping, a handshake or a hedged read, and has sent nothing since.
         self.silent = False
         self.writes = {it: WriteHealth() for it in WriteClass}
+        self.retries = RetryBudget()
         self._shared = shared
         self._configured_region = region
         self._pipe: Pipe | None = None

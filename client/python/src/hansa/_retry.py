@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import math
 
 
 class Effect(enum.Enum):
@@ -78,3 +79,32 @@ def target_after_unknown(effect: Effect, level: str | None) -> Target:
     if effect is Effect.CLEAR:
         return Target.NOWHERE
     return Target.ANYWHERE if needs_quorum(level) else Target.SAME_NODE
+
+
+class RetryBudget:
+    """Stops the retries to an endpoint that keeps returning OVERLOADED, so that they cannot sustain its overload.
+
+    A rejection adds debt, which time and successes repay. All amounts are in seconds.
+    """
+
+    REJECTION_COST = 0.05
+    SUCCESS_REFUND = 0.005
+    DEBT_ALLOWED = 2.0
+    # How long the debt may be higher, so that the calls of a short burst keep all their retries.
+    BURST_ALLOWED = 1.0
+
+    def __init__(self) -> None:
+        self._repaid_at = -math.inf
+        self._allowed_at = -math.inf
+
+    def rejected(self, now: float) -> None:
+        debt = max(self._repaid_at - now, 0.0)
+        if debt <= self.DEBT_ALLOWED:
+            self._allowed_at = now
+        self._repaid_at = now + min(debt + self.REJECTION_COST, 2 * self.DEBT_ALLOWED)
+
+    def succeeded(self) -> None:
+        self._repaid_at -= self.SUCCESS_REFUND
+
+    def is_exhausted(self, now: float) -> bool:
+        return self._repaid_at > now + self.DEBT_ALLOWED and now >= self._allowed_at + self.BURST_ALLOWED
