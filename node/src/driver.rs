@@ -80,7 +80,7 @@
 //! # Reading order
 //!
 //! 1. This file: starting and stopping the driver, and its handle.
-//! 2. `driver/mailbox.rs`: the queues of events that wait for the driver thread.
+//! 2. `driver/mailbox.rs`: the queues of events that wait for the driver thread. `driver/window.rs` limits the running strong requests.
 //! 3. `driver/caller.rs`: fair shares of capacity for each caller.
 //! 4. `driver/turns.rs`: the loop of the driver thread.
 //! 5. `driver/group.rs`: the contents of a group.
@@ -114,6 +114,7 @@ mod shortage;
 mod tips;
 mod turns;
 mod wanted;
+mod window;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -424,7 +425,7 @@ impl DriverHandle {
     /// future cancels the request, but a write that has begun may still take effect.
     ///
     /// # Errors
-    /// The core's error, or one of these: [`Reason::Overloaded`] immediately if this [`Caller`] has too many waiting requests,
+    /// The core's error, or one of these: [`Reason::Overloaded`] if this [`Caller`] has too many waiting requests,
     /// [`Reason::StoreFailed`] if the disk is full or has failed, and [`Reason::ShuttingDown`] if the node is stopping.
     pub(crate) async fn submit(&self, request: Request) -> Result<Reply, Refusal> {
         let full = || {

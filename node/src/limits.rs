@@ -383,6 +383,26 @@ pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The most events that the driver takes from its queue in one iteration of its loop.
 pub(crate) const EVENTS_PER_TURN: usize = 256;
 
+/// The interval at which the limit on running strong requests changes (`driver/window.rs`). A round passes the drivers a few times, so
+/// this must be well below the shortest timeout of a round.
+pub(crate) const STRONG_WINDOW_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The strong requests that may always run at once, so that a backlog with another cause does not delay a light load.
+pub(crate) const STRONG_WINDOW_MIN: usize = 128;
+
+/// The limit on running strong requests is removed when it grows beyond this number. The memory budget allows fewer requests anyway.
+pub(crate) const STRONG_WINDOW_MAX: usize = 16_384;
+
+/// How often an idle driver checks whether a waiting strong request may start. Requests also end on other threads.
+pub(crate) const STRONG_WINDOW_POLL: Duration = Duration::from_millis(5);
+
+/// The shortest time for which a caller must have had waiting requests before the driver rejects some of them. Until then, they count as
+/// a burst.
+pub(crate) const OVERLOAD_AFTER: Duration = Duration::from_secs(3);
+
+/// The most time that one iteration of the driver counts toward [`OVERLOAD_AFTER`]. A longer iteration is a stall, not an overload.
+pub(crate) const OVERLOAD_TURN_MAX: Duration = Duration::from_millis(100);
+
 /// Eventual reads that may wait for the replica to be reopened after a disk failure, which takes some milliseconds. Further reads are
 /// rejected.
 pub(crate) const READS_DEFERRED_MAX: usize = 1024;

@@ -7,8 +7,13 @@
 //!
 //! The steps that finish or recover a transaction go before other requests, because rows stay locked while those steps wait.
 //!
-//! Peer messages have a separate queue with its own byte limit. When it is full, the task that reads from the peer waits, which slows the
-//! sender down. Other events need no limit, because their causes bound their number. For example, each request is cancelled at most once.
+//! While the node cannot keep up, new strong requests wait until running ones have finished (`window.rs`). A request is *excess* if it has
+//! waited for half of its time, and its caller's queue has not been empty for longer than its whole time. It is rejected, so that the
+//! requests that start have time to finish. A burst is not rejected, because its queue is no older than its requests.
+//!
+//! Peer messages go before requests, because they finish work that has begun. They have a separate queue with its own byte limit. When it
+//! is full, the task that reads from the peer waits, which slows the sender down. Other events need no limit, because their causes bound
+//! their number. For example, each request is cancelled at most once.
 //!
 //! After the driver has taken a request or message, it may first have to load records from disk (a *prefetch*). The request or message
 //! counts against the same limits during that wait.
@@ -22,20 +27,53 @@ use hansa_consistency::event::Event;
 use hansa_consistency::key::OpId;
 use hansa_consistency::message::Envelope;
 use hansa_consistency::register::Expect;
-use hansa_consistency::request::{Applied, Command, Request};
+use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Request};
 use hansa_consistency::transaction::IntentStep;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::barriers::BarrierQuery;
 use super::caller::{Caller, Shares};
+use super::clock::boottime;
 use super::failure::Failure;
 pub(super) use super::reply::ReplySender;
 use super::tips::{ChangeSource, Demand, NewestTip};
-use crate::limits::MAILBOX_EVENT_BYTES;
+use super::window::Window;
+use crate::limits::{MAILBOX_EVENT_BYTES, OVERLOAD_AFTER, OVERLOAD_TURN_MAX, STRONG_WINDOW_POLL};
 use crate::lock::lock;
 
-/// The waiting requests of one caller, ordered by ID. The requests are large, so they are boxed to keep moves cheap.
-type RequestQueue = VecDeque<(OpId, Box<Request>, ReplySender)>;
+/// A waiting request.
+#[derive(Debug)]
+struct Queued {
+    id: OpId,
+    /// The requests are large, so they are boxed to keep moves cheap.
+    request: Box<Request>,
+    reply_to: ReplySender,
+    /// `None` for a part of an admitted transaction or batch, which has limits of its own and is neither held back nor rejected.
+    arrived: Option<Duration>,
+}
+
+impl Queued {
+    fn needs_window(&self) -> bool {
+        self.arrived.is_some() && self.request.level == Level::Strong
+    }
+
+    /// Whether to reject the request. Its caller has had waiting requests for the time `backlog`.
+    fn is_excess(&self, now: Duration, backlog: Duration) -> bool {
+        self.arrived.is_some_and(|arrived| {
+            let time = self.request.deadline.saturating_sub(arrived);
+            backlog > time.max(OVERLOAD_AFTER) && now > arrived + time / 2
+        })
+    }
+}
+
+/// The waiting requests of one caller.
+#[derive(Debug)]
+struct RequestQueue {
+    /// Ordered by ID.
+    waiting: VecDeque<Queued>,
+    /// The value of [`Inner::worked`] since which the queue has not been empty.
+    since: Duration,
+}
 
 /// The most empty queues that are kept. Each keeps its capacity, which is a few hundred kilobytes at most.
 const SPARE_QUEUES_MAX: usize = 16;
@@ -43,6 +81,9 @@ const SPARE_QUEUES_MAX: usize = 16;
 /// The finishing steps that the driver takes for each other request. Strict priority would let one caller's large transactions delay
 /// the requests of all other callers.
 const FINISHING_PER_STARTING: usize = 7;
+
+/// One in this many items of an iteration is reserved for client requests, so that a backlog of peer messages cannot starve them.
+const ITEMS_PER_REQUEST: usize = 8;
 
 /// One item of work for the driver.
 #[derive(Debug)]
@@ -155,8 +196,17 @@ struct Inner {
     mail: VecDeque<Mail>,
     /// The steps that finish or recover a transaction.
     finishing: CallerQueues,
+    /// The strong requests that start only while the window is open.
+    paced: CallerQueues,
     /// All other requests.
     starting: CallerQueues,
+    /// Whether `paced` goes before `starting` for the next request. They take turns.
+    is_paced_first: bool,
+    window: Window,
+    /// The time for which the driver has been able to take requests. It excludes stalls.
+    worked: Duration,
+    /// The time of the driver's last iteration.
+    taken_at: Duration,
     /// The time since which the driver has not emptied the mailbox.
     backlog_since: Option<Instant>,
     /// The bytes of each caller's waiting requests.
@@ -177,95 +227,168 @@ struct Inner {
 struct CallerQueues {
     requests: BTreeMap<Caller, RequestQueue>,
     /// Empty queues for reuse. The driver empties a queue in most iterations, and the caller's next request would allocate another.
-    spare: Vec<RequestQueue>,
+    spare: Vec<VecDeque<Queued>>,
     /// The callers that have waiting requests, in round-robin order.
     turns: VecDeque<Caller>,
 }
 
 impl CallerQueues {
-    fn push(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
-        let requests = self.requests.entry(caller);
-        let requests = requests.or_insert_with(|| self.spare.pop().unwrap_or_default());
-        if requests.is_empty() {
+    fn push(&mut self, caller: Caller, queued: Queued, worked: Duration) {
+        let queue = self.requests.entry(caller).or_insert_with(|| RequestQueue {
+            waiting: self.spare.pop().unwrap_or_default(),
+            since: worked,
+        });
+        let waiting = &mut queue.waiting;
+        if waiting.is_empty() {
             self.turns.push_back(caller);
         }
         // Another thread may have queued a later ID first.
-        let position = match requests.back() {
-            Some(last) if last.0 > id => requests.partition_point(|it| it.0 < id),
-            _ => requests.len(),
+        let position = match waiting.back() {
+            Some(last) if last.id > queued.id => waiting.partition_point(|it| it.id < queued.id),
+            _ => waiting.len(),
         };
-        requests.insert(position, (id, request, reply_to));
+        waiting.insert(position, queued);
     }
 
-    /// Takes the oldest request of the next caller in round-robin order.
-    fn pop(&mut self, shares: &mut Shares) -> Option<Mail> {
-        let caller = self.turns.pop_front()?;
-        let requests = self.requests.get_mut(&caller)?;
-        let (id, request, reply_to) = requests.pop_front()?;
-        match requests.is_empty() {
-            true => {
-                self.spare.extend(self.requests.remove(&caller));
+    /// Takes the oldest request of the next caller in round-robin order. The caller's excess requests before it move to `rejected`.
+    fn pop(
+        &mut self,
+        now: Duration,
+        worked: Duration,
+        shares: &mut Shares,
+        rejected: &mut Vec<ReplySender>,
+    ) -> Option<(Caller, Queued)> {
+        loop {
+            let caller = self.turns.pop_front()?;
+            let queue = self.requests.get_mut(&caller)?;
+            let queued = queue.waiting.pop_front()?;
+            let is_excess = queued.is_excess(now, worked.saturating_sub(queue.since));
+            if queue.waiting.is_empty() {
+                let emptied = self.requests.remove(&caller);
+                self.spare.extend(emptied.map(|it| it.waiting));
                 self.spare.truncate(SPARE_QUEUES_MAX);
+            } else if is_excess {
+                self.turns.push_front(caller);
+            } else {
+                self.turns.push_back(caller);
             }
-            false => self.turns.push_back(caller),
+            shares.give_back(caller, weight(&queued.request));
+            if !is_excess {
+                return Some((caller, queued));
+            }
+            rejected.push(queued.reply_to);
         }
-        shares.give_back(caller, weight(&request));
-        Some(Mail::Request {
-            caller,
-            id,
-            request,
-            reply_to,
-        })
     }
 
     /// Removes a queued request, and returns whether it was found.
     fn withdraw(&mut self, caller: Caller, id: OpId, shares: &mut Shares) -> bool {
-        let Some(requests) = self.requests.get_mut(&caller) else {
+        let Some(RequestQueue { waiting, .. }) = self.requests.get_mut(&caller) else {
             return false;
         };
-        let position = requests.binary_search_by_key(&id, |it| it.0).ok();
-        let Some((_, request, _)) = position.and_then(|it| requests.remove(it)) else {
+        let position = waiting.binary_search_by_key(&id, |it| it.id).ok();
+        let Some(queued) = position.and_then(|it| waiting.remove(it)) else {
             return false;
         };
-        if requests.is_empty() {
+        if waiting.is_empty() {
             self.requests.remove(&caller);
             self.turns.retain(|it| *it != caller);
         }
-        shares.give_back(caller, weight(&request));
+        shares.give_back(caller, weight(&queued.request));
         true
     }
 }
 
 impl Inner {
     fn is_empty(&self) -> bool {
-        self.mail.is_empty()
-            && self.finishing.turns.is_empty()
-            && self.starting.turns.is_empty()
-            && !self.stopping
+        self.paced.turns.is_empty() && !self.has_ready()
     }
 
-    fn enqueue(&mut self, caller: Caller, id: OpId, request: Box<Request>, reply_to: ReplySender) {
-        let queues = match is_finishing(&request.command) {
-            true => &mut self.finishing,
-            false => &mut self.starting,
+    /// Whether the driver can take an item now.
+    fn has_ready(&self) -> bool {
+        !self.mail.is_empty()
+            || !self.finishing.turns.is_empty()
+            || !self.starting.turns.is_empty()
+            || (!self.paced.turns.is_empty() && self.window.is_open())
+            || self.stopping
+    }
+
+    fn enqueue(&mut self, caller: Caller, queued: Queued) {
+        let is_pacing = self.window.is_limited() || !self.paced.turns.is_empty();
+        let queues = if is_finishing(&queued.request.command) {
+            &mut self.finishing
+        } else if is_pacing && queued.needs_window() {
+            &mut self.paced
+        } else {
+            &mut self.starting
         };
-        queues.push(caller, id, request, reply_to);
+        queues.push(caller, queued, self.worked);
     }
 
     /// Takes the next request. `taken` is the number of requests that the driver has already taken in this iteration.
-    fn next_request(&mut self, taken: usize) -> Option<Mail> {
-        let (first, second) = match taken % (FINISHING_PER_STARTING + 1) < FINISHING_PER_STARTING {
-            true => (&mut self.finishing, &mut self.starting),
-            false => (&mut self.starting, &mut self.finishing),
-        };
-        first
-            .pop(&mut self.shares)
-            .or_else(|| second.pop(&mut self.shares))
+    fn next_request(
+        &mut self,
+        taken: usize,
+        now: Duration,
+        rejected: &mut Vec<ReplySender>,
+    ) -> Option<Mail> {
+        let paced = self.window.is_open().then_some(&mut self.paced);
+        let mut order = [Some(&mut self.finishing), Some(&mut self.starting), paced];
+        let is_starting_turn = taken % (FINISHING_PER_STARTING + 1) == FINISHING_PER_STARTING;
+        if self.is_paced_first {
+            order.swap(1, 2);
+        }
+        if is_starting_turn {
+            order.rotate_left(1);
+        }
+        let mut order = order.into_iter().flatten();
+        let (caller, mut queued) =
+            order.find_map(|it| it.pop(now, self.worked, &mut self.shares, rejected))?;
+        if !is_finishing(&queued.request.command) {
+            self.is_paced_first = !self.is_paced_first;
+        }
+        if queued.needs_window() {
+            queued.reply_to.count_as(self.window.start());
+        }
+        Some(Mail::Request {
+            caller,
+            id: queued.id,
+            request: queued.request,
+            reply_to: queued.reply_to,
+        })
+    }
+
+    /// Moves up to `max` items into `into`, and returns the reply channels of the requests to reject.
+    fn take(&mut self, into: &mut VecDeque<Mail>, max: usize, now: Duration) -> Vec<ReplySender> {
+        let passed = now.saturating_sub(std::mem::replace(&mut self.taken_at, now));
+        if max > 0 {
+            self.worked += passed.min(OVERLOAD_TURN_MAX);
+        }
+        let (end, mut rejected) = (into.len().saturating_add(max), Vec::new());
+        let first = self.mail.len().min(max - max / ITEMS_PER_REQUEST);
+        into.extend(self.mail.drain(..first));
+        let before = into.len();
+        while into.len() < end
+            && let Some(request) = self.next_request(into.len() - before, now, &mut rejected)
+        {
+            into.push_back(request);
+        }
+        let rest = self.mail.len().min(end - into.len());
+        into.extend(self.mail.drain(..rest));
+        self.window.observe(now, self.mail.is_empty());
+        if into.len() < end && self.stopping {
+            self.stopping = false;
+            into.push_back(Mail::Stop);
+        }
+        if self.is_empty() {
+            self.backlog_since = None;
+        }
+        rejected
     }
 
     /// Removes a queued request, and returns whether it was found.
     fn withdraw(&mut self, caller: Caller, id: OpId) -> bool {
         self.starting.withdraw(caller, id, &mut self.shares)
+            || self.paced.withdraw(caller, id, &mut self.shares)
             || self.finishing.withdraw(caller, id, &mut self.shares)
     }
 }
@@ -278,7 +401,12 @@ impl Mailbox {
             inner: Mutex::new(Inner {
                 mail: VecDeque::new(),
                 finishing: CallerQueues::default(),
+                paced: CallerQueues::default(),
                 starting: CallerQueues::default(),
+                is_paced_first: false,
+                window: Window::default(),
+                worked: Duration::ZERO,
+                taken_at: Duration::ZERO,
                 backlog_since: None,
                 shares: Shares::of(request_bytes_max),
                 poked: false,
@@ -326,15 +454,20 @@ impl Mailbox {
         request: Request,
         reply_to: ReplySender,
     ) -> Result<(), MailboxError> {
-        let request = Box::new(request);
+        let queued = Queued {
+            id,
+            request: Box::new(request),
+            reply_to,
+            arrived: Some(boottime()),
+        };
         let mut inner = self.lock();
         if inner.closed {
             return Err(MailboxError::Closed);
         }
-        if !inner.shares.take(caller, weight(&request)) {
+        if !inner.shares.take(caller, weight(&queued.request)) {
             return Err(MailboxError::Full);
         }
-        inner.enqueue(caller, id, request, reply_to);
+        inner.enqueue(caller, queued);
         self.wake(inner);
         Ok(())
     }
@@ -351,7 +484,13 @@ impl Mailbox {
                 let _ = reply_to.send(Err(super::stopping(Applied::No)));
             } else {
                 inner.shares.charge(caller, weight(&request));
-                inner.enqueue(caller, id, request, reply_to);
+                let queued = Queued {
+                    id,
+                    request,
+                    reply_to,
+                    arrived: None,
+                };
+                inner.enqueue(caller, queued);
             }
         }
         self.wake(inner);
@@ -452,14 +591,21 @@ impl Mailbox {
         }
     }
 
-    /// Moves up to `max` items into `into`. Half of that number is reserved for client requests.
+    /// Moves up to `max` items into `into`, and rejects the excess requests that it meets.
     ///
-    /// If the mailbox is empty or `max` is 0, first waits for an item that it can take, or for a call of [`Mailbox::poke`].
+    /// If no item is ready or `max` is 0, first waits for an item that it can take, or for a call of [`Mailbox::poke`].
     /// `patience` limits the wait, and `None` means no limit.
     pub(super) fn take(&self, into: &mut VecDeque<Mail>, max: usize, patience: Option<Duration>) {
         let mut inner = self.lock();
+        // Nothing signals that the window has opened, so poll while requests wait for it.
+        let is_polling = max > 0 && !inner.paced.turns.is_empty();
+        let patience = match is_polling {
+            true => Some(patience.unwrap_or(Duration::MAX).min(STRONG_WINDOW_POLL)),
+            false => patience,
+        };
         let idle = |inner: &mut Inner| {
-            inner.is_asleep = !inner.poked && (inner.is_empty() || max == 0);
+            let has_nothing = inner.is_empty() || (is_polling && !inner.has_ready());
+            inner.is_asleep = !inner.poked && (has_nothing || max == 0);
             inner.is_asleep
         };
         inner = match patience {
@@ -473,23 +619,12 @@ impl Mailbox {
             }
         };
         (inner.poked, inner.is_asleep) = (false, false);
-        let end = into.len().saturating_add(max);
-        let first = inner.mail.len().min(max.div_ceil(2));
-        into.extend(inner.mail.drain(..first));
-        let before = into.len();
-        while into.len() < end
-            && let Some(request) = inner.next_request(into.len() - before)
-        {
-            into.push_back(request);
-        }
-        let rest = inner.mail.len().min(end - into.len());
-        into.extend(inner.mail.drain(..rest));
-        if into.len() < end && inner.stopping {
-            inner.stopping = false;
-            into.push_back(Mail::Stop);
-        }
-        if inner.is_empty() {
-            inner.backlog_since = None;
+        let rejected = inner.take(into, max, boottime());
+        drop(inner);
+        for reply_to in rejected {
+            let message = "this node cannot keep up with the requests of this user or connection, so this request was not applied; \
+                           retry later, or send fewer requests";
+            let _ = reply_to.send(Err(Refusal::not_applied(Reason::Overloaded, message)));
         }
     }
 
@@ -501,8 +636,10 @@ impl Mailbox {
         inner.mail.clear();
         let finishing = std::mem::take(&mut inner.finishing).requests.into_values();
         let starting = std::mem::take(&mut inner.starting).requests.into_values();
-        let requests = finishing.chain(starting).flatten();
-        requests.map(|(_, _, reply_to)| reply_to).collect()
+        let paced = std::mem::take(&mut inner.paced).requests.into_values();
+        let queues = finishing.chain(starting).chain(paced);
+        let requests = queues.flat_map(|it| it.waiting);
+        requests.map(|it| it.reply_to).collect()
     }
 }
 
@@ -513,10 +650,10 @@ mod tests {
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
     use hansa_consistency::message::Message;
-    use hansa_consistency::request::Level;
     use hansa_consistency::transaction::TransactionId;
 
     use super::*;
+    use crate::limits::{STRONG_WINDOW_INTERVAL, STRONG_WINDOW_MIN};
 
     const ROOM: usize = 16 * MAILBOX_EVENT_BYTES;
 
@@ -641,12 +778,106 @@ mod tests {
         ask(&mailbox, modest, 100, 0).unwrap();
         ask(&mailbox, modest, 101, 0).unwrap();
         (0..3).for_each(|node| mailbox.put(link_up(node)));
-        assert_eq!(next(&mailbox, 4), [None, None, Some(0), Some(100)]);
+        assert_eq!(next(&mailbox, 5), [None, None, None, Some(0), Some(100)]);
         mailbox.cancel(greedy, OpId(1));
-        assert_eq!(next(&mailbox, 4), [None, Some(2), Some(101), Some(3)]);
+        assert_eq!(next(&mailbox, 3), [Some(2), Some(101), Some(3)]);
         // The driver has already taken this request, so cancelling it queues an event for the replica: the `None` below.
         mailbox.cancel(greedy, OpId(3));
         assert_eq!(next(&mailbox, 2), [None, Some(4)]);
+    }
+
+    #[test]
+    fn peer_events_go_first_but_do_not_starve_requests() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        (0..4).for_each(|id| ask(&mailbox, Caller::NODE, id, 0).unwrap());
+        (0..100).for_each(|node| mailbox.put(link_up(node)));
+        assert_eq!(next(&mailbox, 16).iter().flatten().count(), 2);
+    }
+
+    const DEADLINE: Duration = Duration::from_secs(5);
+
+    /// Queues a put with the default deadline, at a time that the test chooses.
+    fn arrive(inner: &mut Inner, caller: Caller, id: u64, level: Level, now: Duration) {
+        let queued = Queued {
+            id: OpId(id),
+            request: Box::new(Request::new(put(0).command, level, now + DEADLINE)),
+            reply_to: ReplySender::from(oneshot::channel().0),
+            arrived: Some(now),
+        };
+        inner.enqueue(caller, queued);
+    }
+
+    #[test]
+    fn strong_requests_wait_for_running_ones_after_the_driver_has_fallen_behind() {
+        let (mailbox, now) = (Mailbox::new(ROOM, ROOM), STRONG_WINDOW_INTERVAL);
+        let (mut inner, mut running) = (mailbox.lock(), VecDeque::new());
+        inner.window.observe(now, false);
+        for id in 0..1000 {
+            arrive(&mut inner, Caller::NODE, id, Level::Strong, now);
+        }
+        inner.take(&mut running, usize::MAX, now);
+        assert_eq!(running.len(), STRONG_WINDOW_MIN);
+        assert!(!inner.has_ready() && !inner.is_empty());
+
+        // A weak request passes them, and another caller does not wait for the whole backlog.
+        arrive(&mut inner, Caller::NODE, 1000, Level::Eventual, now);
+        arrive(&mut inner, Caller::fresh(), 1001, Level::Strong, now);
+        let mut taken = VecDeque::new();
+        inner.take(&mut taken, usize::MAX, now);
+        running.truncate(STRONG_WINDOW_MIN - 2);
+        inner.take(&mut taken, usize::MAX, now);
+        let ids = taken.iter().filter_map(|mail| match mail {
+            Mail::Request { id, .. } => Some(id.0),
+            _ => None,
+        });
+        assert_eq!(
+            ids.collect::<Vec<_>>(),
+            [1000, STRONG_WINDOW_MIN as u64, 1001]
+        );
+        drop(inner);
+        assert_eq!(mailbox.close().len(), 1000 - STRONG_WINDOW_MIN - 1);
+    }
+
+    #[test]
+    fn a_burst_is_not_rejected_even_after_a_stall() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let mut inner = mailbox.lock();
+        for id in 0..300 {
+            arrive(&mut inner, Caller::NODE, id, Level::Strong, Duration::ZERO);
+        }
+        for turn in 0..300 {
+            let now = Duration::from_millis(1900 + 10 * turn);
+            assert!(inner.take(&mut VecDeque::new(), 1, now).is_empty());
+        }
+        assert!(inner.is_empty());
+    }
+
+    #[test]
+    fn a_lasting_overload_rejects_only_the_excess_of_its_caller() {
+        let mailbox = Mailbox::new(ROOM, ROOM);
+        let (greedy, modest) = (Caller::fresh(), Caller::fresh());
+        let (mut inner, mut served_modest) = (mailbox.lock(), 0);
+        // Six requests arrive for every two that the driver takes.
+        for turn in 0..1500 {
+            let now = Duration::from_millis(10 * turn);
+            for (id, caller) in (6 * turn..).zip([modest, greedy, greedy, greedy, greedy, greedy]) {
+                arrive(&mut inner, caller, id, Level::Strong, now);
+            }
+            let mut taken = VecDeque::new();
+            let rejected = inner.take(&mut taken, 2, now);
+            assert!(rejected.is_empty() || now > DEADLINE);
+            assert_eq!(taken.len(), 2);
+            for mail in taken {
+                if let Mail::Request {
+                    caller, request, ..
+                } = mail
+                {
+                    served_modest += usize::from(caller == modest);
+                    assert!(now <= DEADLINE || request.deadline >= now + DEADLINE / 2);
+                }
+            }
+        }
+        assert_eq!(served_modest, 1500);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use hansa_consistency::request::{Answer, Command, Reason, Refusal, Reply, Scanne
 use tokio::sync::oneshot;
 
 use super::budget::{GroupMemory, RequestMemory};
+use super::window::Running;
 
 type Outcome = Result<Reply, Refusal>;
 
@@ -15,6 +16,8 @@ pub(super) struct ReplySender {
     pub(super) sender: oneshot::Sender<Outcome>,
     /// The payer of a read's result, until the result has been charged.
     payer: Option<Payer>,
+    /// Counts a strong request as running until it is answered or cancelled.
+    running: Option<Running>,
 }
 
 #[derive(Debug)]
@@ -37,6 +40,7 @@ impl From<oneshot::Sender<Outcome>> for ReplySender {
         ReplySender {
             sender,
             payer: None,
+            running: None,
         }
     }
 }
@@ -48,7 +52,11 @@ impl ReplySender {
         memory: Option<Arc<RequestMemory>>,
     ) -> ReplySender {
         let payer = memory.map(Payer::Request);
-        ReplySender { sender, payer }
+        ReplySender {
+            sender,
+            payer,
+            running: None,
+        }
     }
 
     /// Charges the result to a group of transactions, if there is one and the step returns a value.
@@ -59,7 +67,15 @@ impl ReplySender {
     ) -> ReplySender {
         let read = group.zip(GroupMemory::row_read_by(step));
         let payer = read.map(|(group, row)| Payer::Group(Arc::clone(group), row.clone()));
-        ReplySender { sender, payer }
+        ReplySender {
+            sender,
+            payer,
+            running: None,
+        }
+    }
+
+    pub(super) fn count_as(&mut self, running: Running) {
+        self.running = Some(running);
     }
 
     /// Charges the result, or replaces it with an error. A caller that does not poll its requests therefore cannot pile up results.
@@ -77,6 +93,7 @@ impl ReplySender {
     /// Sends the outcome, and returns whether the caller was still waiting.
     pub(super) fn send(mut self, mut outcome: Outcome) -> bool {
         self.charge(&mut outcome);
+        drop(self.running.take());
         self.sender.send(outcome).is_ok()
     }
 }
