@@ -104,7 +104,10 @@ fn bulk_data_fills_a_link_of_any_rate_and_delays_small_messages_by_less_than_a_r
         let mut path = Path::new(mbit * MBIT);
         let used = path.run(60_000, &[COPY]);
         let waited = path.urgent_wait_ms;
-        assert!(used > 0.9 && waited < ROUND_TRIP_MS, "{mbit}: {used}, {waited} ms");
+        assert!(
+            used > 0.9 && waited < ROUND_TRIP_MS,
+            "{mbit}: {used}, {waited} ms"
+        );
     }
 }
 
@@ -116,7 +119,10 @@ fn the_window_follows_a_change_of_the_rate_and_of_the_route() {
         (path.bytes_per_ms, path.round_trip_ms) = (mbit * MBIT, round_trip_ms);
         path.run(15_000, &[COPY]);
         let (used, waited) = (path.run(5000, &[COPY]), path.urgent_wait_ms);
-        assert!(used > 0.8 && waited < 100, "{mbit}, {round_trip_ms}: {used}, {waited} ms");
+        assert!(
+            used > 0.8 && waited < 100,
+            "{mbit}, {round_trip_ms}: {used}, {waited} ms"
+        );
     }
 }
 
@@ -174,7 +180,15 @@ fn the_reply_to_a_pull_replaces_the_pushes_of_its_shard() {
         more,
     };
     let (push, other) = (Role::Push(shard(0)), Role::Push(shard(1)));
-    let roles = [push, other, entries(true), push, other, entries(false), push];
+    let roles = [
+        push,
+        other,
+        entries(true),
+        push,
+        other,
+        entries(false),
+        push,
+    ];
     for (number, role) in roles.into_iter().enumerate() {
         link.push(ms(0), label(role, 0), 100, number as u64);
     }
@@ -189,10 +203,18 @@ fn the_reply_to_a_pull_replaces_the_pushes_of_its_shard() {
 #[test]
 fn a_full_link_drops_pushes_first_and_urgent_messages_last() {
     let mut link = full();
-    let mut fill = |label, bytes| (0..).take_while(|_| link.push(ms(0), label, bytes, 0)).count();
+    let mut fill = |label, bytes| {
+        (0..)
+            .take_while(|_| link.push(ms(0), label, bytes, 0))
+            .count()
+    };
     let pushes = fill(label(Role::Push(shard(0)), 0), 10_000);
     assert!(pushes * 10_000 <= PUSH_QUEUE_BYTES_MAX);
-    let rest = [label(Role::Copy, 0), label(Role::Request, 0), Label::CONTROL];
+    let rest = [
+        label(Role::Copy, 0),
+        label(Role::Request, 0),
+        Label::CONTROL,
+    ];
     let rest = rest.map(|it| fill(it, 10_000));
     assert!(rest.iter().all(|it| *it > 100), "{rest:?}");
     assert!((pushes + rest.iter().sum::<usize>()) * 10_000 <= LINK_QUEUE_BYTES_MAX);
@@ -204,6 +226,9 @@ fn a_peer_that_acknowledges_nothing_gets_whole_messages_in_order() {
     link.push(ms(0), label(Role::Copy, 0), 1 << 20, 1);
     link.push(ms(0), Label::CONTROL, 100, 2);
     assert_eq!(link.sent(ms(0), 10 << 20), None);
-    assert_eq!(link.pop(None).map(|it| (it.message, it.left)), Some((Some(1), 0)));
+    assert_eq!(
+        link.pop(None).map(|it| (it.message, it.left)),
+        Some((Some(1), 0))
+    );
     assert_eq!(drain(&mut link), [2]);
 }

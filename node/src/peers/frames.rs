@@ -115,7 +115,9 @@ impl Frames {
         };
         if part.last {
             self.traffic.count(unsent.kind, 0);
-            part.difference = unsent.request_ids.map(|it| it.encode(&mut self.request_ids));
+            part.difference = unsent
+                .request_ids
+                .map(|it| it.encode(&mut self.request_ids));
         } else {
             self.unsent.insert(piece.queue, unsent);
         }

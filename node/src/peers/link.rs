@@ -254,7 +254,8 @@ impl Link {
             let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
             if self.read_hello(&mut incoming).await?.acknowledges {
                 let region = self.service.names().region_of(self.peer);
-                self.outbox.start_flow_control(region == self.service.region());
+                self.outbox
+                    .start_flow_control(region == self.service.region());
             }
             self.share_channel(Some(channel));
             Ok(incoming)
@@ -289,7 +290,10 @@ impl Link {
         }
     }
 
-    async fn read_hello(&self, incoming: &mut Streaming<PeerFrame>) -> Result<PeerHello, LinkError> {
+    async fn read_hello(
+        &self,
+        incoming: &mut Streaming<PeerFrame>,
+    ) -> Result<PeerHello, LinkError> {
         match incoming.message().await?.and_then(|frame| frame.body) {
             Some(peer_frame::Body::Hello(theirs)) => self.check(&theirs).map(|()| theirs),
             _ => Err(LinkError::Speechless),

@@ -149,7 +149,9 @@ impl Outbox {
         let mut inner = self.lock();
         let is_queued = inner.stream != 0
             && !inner.is_finishing
-            && inner.link.push(self.created.elapsed(), label, bytes, parcel);
+            && inner
+                .link
+                .push(self.created.elapsed(), label, bytes, parcel);
         self.wake(inner);
         is_queued
     }

@@ -30,7 +30,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::WireError;
 use super::envelope::{Read, need};
-use crate::limits::{PACKED_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
+use crate::limits::{PACKED_ENTRY_BYTES_MAX, PACKED_MESSAGES_MAX};
 
 const APPEND: u8 = 0;
 const COMMITTED: u8 = 1;

@@ -107,7 +107,12 @@ impl LinkLags {
 
     /// The extension of a timeout that began at `since`, for messages of this class or a more urgent one. Each direction that has lagged
     /// also gets `round_trip`, because a link that waits for acknowledgements reports only once in that time.
-    pub(crate) fn extension(&self, since: Duration, class: Class, round_trip: Duration) -> Duration {
+    pub(crate) fn extension(
+        &self,
+        since: Duration,
+        class: Class,
+        round_trip: Duration,
+    ) -> Duration {
         let (mut queued, mut reported_at) = (Duration::ZERO, since);
         for histories in [&self.outgoing, &self.incoming] {
             let histories = &histories[..=class as usize];

@@ -75,7 +75,11 @@ impl Replica {
         // The other writes of a waiting row have their timers already.
         let queue = self.strong.coordinators.get(row).map(|it| &it.queue);
         let newest = queue.into_iter().flatten().rev().copied();
-        let count = if state == LinkUse::Idle { usize::MAX } else { 1 };
+        let count = if state == LinkUse::Idle {
+            usize::MAX
+        } else {
+            1
+        };
         for id in Vec::from_iter(newest.take(count)) {
             let now = step.now.monotonic;
             self.set_timer(now + self.time_left(id, now) / 2, Timer::Saturated(id));
@@ -114,7 +118,11 @@ impl Replica {
         let Some(voters) = self.shards.get(&shard).map(|it| it.voters()) else {
             return usize::MAX;
         };
-        let links = || voters.nodes().filter_map(|it| Some(&self.peers.get(&it)?.link));
+        let links = || {
+            voters
+                .nodes()
+                .filter_map(|it| Some(&self.peers.get(&it)?.link))
+        };
         let is_free = |node| {
             let peer = self.peers.get(&node);
             peer.is_none_or(|it| it.reachable(now) && !it.link.is_saturated(now))
@@ -172,7 +180,8 @@ impl Replica {
                 let coordinator = self.strong.coordinators.get(&row);
                 let is_waiting = coordinator.is_some_and(|it| it.link_use == LinkUse::Waiting);
                 let (bytes, may_wait) = self.next_batch_size(&row);
-                if is_waiting && may_wait && !self.has_room(step.now.monotonic, row.shard(), bytes) {
+                if is_waiting && may_wait && !self.has_room(step.now.monotonic, row.shard(), bytes)
+                {
                     break;
                 }
                 self.strong.link_shares[class].waiting.pop_front();
@@ -188,8 +197,8 @@ impl Replica {
     pub(crate) fn on_saturated_timer(&mut self, step: &mut Step<'_>, id: JobId) {
         let row = self.jobs.get(&id).and_then(|it| it.request.command.row());
         let coordinator = row.and_then(|it| self.strong.coordinators.get(it));
-        let is_waiting = coordinator
-            .is_some_and(|it| it.link_use == LinkUse::Waiting && it.queue.contains(&id));
+        let is_waiting =
+            coordinator.is_some_and(|it| it.link_use == LinkUse::Waiting && it.queue.contains(&id));
         if is_waiting && !self.may_be_applied(id) {
             self.refuse(step, id, Reason::Overloaded, SATURATED);
             self.wake_waiting_rows(step);

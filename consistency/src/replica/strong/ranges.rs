@@ -41,8 +41,8 @@ use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::pending::{FinishedPart, JobId};
 use crate::replica::replies::strong_level_name;
 use crate::replica::step::Step;
-use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::strong::reach::Timeout;
+use crate::replica::strong::reach::UNREACHABLE;
 use crate::replica::{Replica, Timer};
 use crate::request::{
     Answer, Command, Found, Level, Path, Reason, Receipt, Refusal, Reply, Request, ScannedRow,

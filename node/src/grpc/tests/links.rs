@@ -13,7 +13,10 @@ use super::*;
 use crate::settings::TOPOLOGY_EXAMPLE;
 
 fn frame(body: Body) -> PeerFrame {
-    PeerFrame { body: Some(body), mark: None }
+    PeerFrame {
+        body: Some(body),
+        mark: None,
+    }
 }
 
 /// Connects to a node and sends one frame.

@@ -1,7 +1,7 @@
 //! Tests of the frames that several messages of log replication share.
 
 use super::*;
-use crate::limits::{PACKED_MESSAGES_MAX, PACKED_ENTRY_BYTES_MAX};
+use crate::limits::{PACKED_ENTRY_BYTES_MAX, PACKED_MESSAGES_MAX};
 
 /// An append in which no two numbers are equal.
 fn append(entries: Vec<Bytes>) -> Append {
