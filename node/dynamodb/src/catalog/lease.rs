@@ -26,8 +26,8 @@ const LEASE_MARGIN: Duration = Duration::from_millis(200);
 /// How often a node looks for a new version in its local replica, and an announcement looks for acknowledgments.
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// A reload also finds the changes that are not announced, such as new tables and restored rows.
-const RELOAD_EVERY: Duration = Duration::from_secs(20);
+/// How often a node looks for the changes that are not announced, such as new tables and restored rows.
+const COMPARE_EVERY: Duration = Duration::from_secs(20);
 
 /// The time after which the row of a stopped node no longer delays announcements. A node trusts its row for half as long.
 pub(super) const ACKNOWLEDGMENT_LASTS: Duration = Duration::from_secs(600);
@@ -43,6 +43,11 @@ pub(super) trait Host {
     async fn acknowledge(&self, version: u64) -> Result<()>;
     /// The versions in the rows of all nodes.
     async fn acknowledgments(&self) -> Result<Vec<u64>>;
+
+    /// Returns false if the nearest replica has the same tables as this node's copy. Unlike a reload, this needs no other region.
+    async fn may_be_outdated(&self) -> bool {
+        true
+    }
 
     fn is_broken(&self, _: Mutant) -> bool {
         false
@@ -75,7 +80,7 @@ struct Status {
 
 #[derive(Default)]
 struct Renewal {
-    /// The loaded version, and the time at which it was loaded.
+    /// The loaded version, and the time at which the copy was last loaded or compared.
     loaded: Option<(u64, Instant)>,
     acknowledged_at: Option<Instant>,
 }
@@ -120,9 +125,10 @@ impl Lease {
         let has_row = renewal.acknowledged_at.is_some_and(|it| {
             it.elapsed() < ACKNOWLEDGMENT_LASTS / 2 || host.is_broken(Mutant::TrustsExpiredRow)
         });
+        let loaded = renewal.loaded.map_or(0, |it| it.0);
         let registered = match has_row || host.is_broken(Mutant::LeaseWithoutRow) {
             true => Ok(()),
-            false => renewal.acknowledge(host, 0).await,
+            false => renewal.acknowledge(host, loaded).await,
         };
         let mut began = Instant::now();
         let read = host.version().await;
@@ -131,9 +137,12 @@ impl Lease {
         if host.is_broken(Mutant::LeaseFromEndOfRead) {
             began = Instant::now();
         }
-        let must_reload = renewal.loaded.is_none_or(|(loaded, at)| {
-            (loaded != current && !host.is_broken(Mutant::NewVersionNotLoaded))
-                || at.elapsed() >= RELOAD_EVERY
+        let is_due = |at: Instant| at.elapsed() >= COMPARE_EVERY;
+        if renewal.loaded.is_some_and(|it| is_due(it.1)) && !host.may_be_outdated().await {
+            renewal.loaded = Some((loaded, began));
+        }
+        let must_reload = renewal.loaded.is_none_or(|(_, at)| {
+            (loaded != current && !host.is_broken(Mutant::NewVersionNotLoaded)) || is_due(at)
         });
         if must_reload {
             host.reload().await?;

@@ -45,6 +45,15 @@ impl Host for Catalog {
         Ok(())
     }
 
+    async fn may_be_outdated(&self) -> bool {
+        let native = Native::new(&self.node).limited_to(CONFIRM_WITHIN);
+        let Ok(local) = rows::list::<Table>(&native, Kind::Table, Level::Eventual).await else {
+            return true;
+        };
+        let known = self.known_tables();
+        local.iter().ne(known.iter().map(|it| &**it))
+    }
+
     async fn acknowledge(&self, version: u64) -> Result<()> {
         let (native, name) = (
             Native::new(&self.node).limited_to(LEASE / 2),
