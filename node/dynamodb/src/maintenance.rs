@@ -2,13 +2,17 @@
 //!
 //! A job reserves itself with an expiring row, so that usually only one node runs it. Running a job twice is harmless. After its run, the
 //! same row delays the next run.
+//!
+//! A reservation is a write to all regions, which an idle table must not cause. Each node therefore first *inspects* a table in the
+//! replicas of its own region, and reserves a *sweep* only if it finds an expired item or outdated statistics, or if the table is large.
 
 pub(crate) mod followers;
 mod overlap;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -49,6 +53,9 @@ const INTERVAL_FACTOR: u32 = 50;
 const INTERVAL_MIN: Duration = Duration::from_secs(3);
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
+/// An inspection ends after its reads have taken this long, so that only one node reads all of a large table.
+const INSPECTION_WORK_MAX: Duration = Duration::from_secs(1);
+
 /// The shortest pause between two runs of a job, which is the shortest time to live of its row.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
@@ -68,8 +75,8 @@ pub(crate) struct Maintenance {
     node: LocalNode,
     catalog: Arc<Catalog>,
     writers: Arc<Writers>,
-    /// The names of the jobs that are running or waiting on this node.
-    started: Mutex<BTreeSet<String>>,
+    /// The jobs that this node must not start, by name. A job that has ended has the time at which its pause ends.
+    started: Mutex<BTreeMap<String, Option<Instant>>>,
     turns: Semaphore,
     window: Window,
 }
@@ -103,6 +110,8 @@ impl Maintenance {
         let (native, region) = (Native::new(&self.node), self.node.region());
         let reserved =
             BTreeSet::from_iter(rows::list::<String>(&native, Kind::Job, Level::Eventual).await?);
+        let nodes = rows::list::<u64>(&native, Kind::Node, Level::Eventual).await?;
+        lock(&self.started).retain(|_, until| until.is_none_or(|it| Instant::now() < it));
         let is_local = |table: &Table| {
             self.node
                 .keyspace(&table.keyspace)
@@ -124,28 +133,37 @@ impl Maintenance {
                 && !reserved.contains(&job)
                 && is_local(&table) == Some(true)
             {
-                self.start(job, Arc::clone(self).sweep(table).boxed());
+                let work = Arc::clone(self).sweep_if_due(job.clone(), table, nodes.len());
+                self.start(job, work.boxed());
             }
         }
         for deleted in rows::list::<DeletedTable>(&native, Kind::Deleted, Level::Eventual).await? {
             let job = format!("purge/{}", deleted.table.generation);
             if !reserved.contains(&job) && is_local(&deleted.table) != Some(false) {
-                self.start(job, Arc::clone(self).purge(deleted).boxed());
+                let (node, name) = (self.node.clone(), job.clone());
+                let purge = Arc::clone(self).purge(deleted).boxed();
+                let work = async move {
+                    Self::run_reserved(&node, &name, purge).await?;
+                    Ok(Duration::ZERO)
+                };
+                self.start(job, work.boxed());
             }
         }
         self.catalog.accept_plain_index_keys().await
     }
 
-    /// `work` returns the time from the start of this run to the next run.
+    /// `work` returns the pause before this node may start the job again.
     fn start(self: &Arc<Self>, job: String, work: BoxFuture<'static, Result<Duration>>) {
-        if !lock(&self.started).insert(job.clone()) {
-            return;
-        }
+        match lock(&self.started).entry(job.clone()) {
+            Entry::Occupied(_) => return,
+            Entry::Vacant(entry) => entry.insert(None),
+        };
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let _turn = this.turns.acquire().await;
-            match Self::run_reserved(&this.node, &job, work).await {
-                Ok(()) => {}
+            let mut pause = Duration::ZERO;
+            match work.await {
+                Ok(it) => pause = it,
                 Err(error) if error.is_temporary() => tracing::debug!(
                     job,
                     error = error.message,
@@ -157,22 +175,23 @@ impl Maintenance {
                     "a job of a DynamoDB table failed; retrying"
                 ),
             }
-            lock(&this.started).remove(&job);
+            lock(&this.started).insert(job, Some(Instant::now() + pause));
         });
     }
 
+    /// Returns false if another node has reserved the job. `work` returns the time from the start of this run to the next run.
     async fn run_reserved(
         node: &LocalNode,
         job: &str,
         work: BoxFuture<'_, Result<Duration>>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let (row, value) = (address(Kind::Job, job), Some(rows::encode(&job)?));
         let began = Instant::now();
         if let Swap::Stale(_) = Native::new(node)
             .swap(&row, &Observed::default(), value.clone(), RESERVATION_LASTS)
             .await?
         {
-            return Ok(());
+            return Ok(false);
         }
         let renew = async {
             loop {
@@ -189,7 +208,7 @@ impl Maintenance {
         // The waits for other regions cause no load, so they count toward the interval.
         let pause = interval.saturating_sub(began.elapsed()).max(PAUSE_MIN);
         let native = Native::new(node);
-        native.set(&row, value, pause).await.map(drop)
+        native.set(&row, value, pause).await.map(|_| true)
     }
 
     /// Reads a page, and then rests for as long as that took, up to [`REST_MAX`], which leaves most of the node to its clients.
@@ -209,6 +228,45 @@ impl Maintenance {
         Ok((page, took.min(PAGE_WORK_MAX)))
     }
 
+    /// Returns the pause before this node's next inspection. `nodes` is the number of nodes that serve the DynamoDB API.
+    async fn sweep_if_due(
+        self: Arc<Self>,
+        job: String,
+        table: Arc<Table>,
+        nodes: usize,
+    ) -> Result<Duration> {
+        let (is_due, reading) = self.inspect(&table).await?;
+        if is_due {
+            let sweep = Arc::clone(&self).sweep(Arc::clone(&table)).boxed();
+            if Self::run_reserved(&self.node, &job, sweep).await? {
+                return Ok(Duration::ZERO);
+            }
+        }
+        // All nodes inspect the table. Each node also pauses for the reads of the others, beyond the first page of a small table, so that
+        // the load does not grow with the cluster. The random factor spreads the inspections over time.
+        let others = nodes.saturating_sub(1) as f64 * 2.0 * rand::random::<f64>();
+        let elsewhere = reading.saturating_sub(PAGE_WORK_MAX).mul_f64(others);
+        Ok(self.interval(&table, reading + elsewhere))
+    }
+
+    /// Returns whether a table needs a sweep, and the time that the reads took.
+    async fn inspect(&self, table: &Table) -> Result<(bool, Duration)> {
+        let (mut statistics, mut token, mut reading) =
+            (Statistics::new(), Bytes::new(), Duration::ZERO);
+        loop {
+            let (page, took) = self.page(table, table.item_prefix(), token).await?;
+            let expired = self.expired_keys(table, &page, &mut statistics);
+            (token, reading) = (page.next, reading + took);
+            if !expired.is_empty() || reading >= INSPECTION_WORK_MAX {
+                return Ok((true, reading));
+            }
+            if token.is_empty() {
+                let stored = self.stored_statistics(table).await?;
+                return Ok((stored != statistics, reading));
+            }
+        }
+    }
+
     /// Deletes a table's expired items, and counts the others.
     async fn sweep(self: Arc<Self>, table: Arc<Table>) -> Result<Duration> {
         let (mut statistics, mut token, mut reading) =
@@ -216,17 +274,7 @@ impl Maintenance {
         let mut overlap = Overlap::new(&self.window);
         loop {
             let (page, took) = self.page(&table, table.item_prefix(), token).await?;
-            let condition = self.expiry_condition(&table);
-            let mut expired = Vec::new();
-            for row in &page.rows {
-                let Ok(item) = decode(value_of(row)) else {
-                    continue;
-                };
-                match condition.as_ref().is_some_and(|it| it.holds(&item)) {
-                    true => expired.push(table.keys.key_of(&item)),
-                    false => count(&mut statistics, &table, &item),
-                }
-            }
+            let expired = self.expired_keys(&table, &page, &mut statistics);
             let rows = expired.len();
             let deletes = Arc::clone(&self).expire(Arc::clone(&table), expired);
             overlap.start(rows, deletes.boxed()).await?;
@@ -236,15 +284,8 @@ impl Maintenance {
             }
         }
         overlap.finish().await?;
-        let native = Native::new(&self.node);
-        let stored = rows::read::<Statistics>(
-            &native,
-            Kind::Statistics,
-            &table.generation,
-            Level::Eventual,
-        )
-        .await?;
-        if stored.unwrap_or_default() != statistics {
+        if self.stored_statistics(&table).await? != statistics {
+            let native = Native::new(&self.node);
             rows::write(
                 &native,
                 Kind::Statistics,
@@ -254,6 +295,33 @@ impl Maintenance {
             )
             .await?;
         }
+        Ok(self.interval(&table, reading))
+    }
+
+    /// Returns the keys of a page's expired items, and adds the other items to `statistics`.
+    fn expired_keys(&self, table: &Table, page: &Page, statistics: &mut Statistics) -> Vec<Item> {
+        let condition = self.expiry_condition(table);
+        let mut expired = Vec::new();
+        for row in &page.rows {
+            let Ok(item) = decode(value_of(row)) else {
+                continue;
+            };
+            match condition.as_ref().is_some_and(|it| it.holds(&item)) {
+                true => expired.push(table.keys.key_of(&item)),
+                false => count(statistics, table, &item),
+            }
+        }
+        expired
+    }
+
+    async fn stored_statistics(&self, table: &Table) -> Result<Statistics> {
+        let (native, name) = (Native::new(&self.node), &table.generation);
+        let stored = rows::read::<Statistics>(&native, Kind::Statistics, name, Level::Eventual);
+        Ok(stored.await?.unwrap_or_default())
+    }
+
+    /// The time until a table is read again, after reads that took this long.
+    fn interval(&self, table: &Table, reading: Duration) -> Duration {
         // A new table is counted more often, so that its description does not show zero items for an hour.
         let age = Duration::from_millis(self.node.now_ms().saturating_sub(table.created_ms));
         let least = if table.ttl_attribute.is_some() {
@@ -261,7 +329,7 @@ impl Maintenance {
         } else {
             age + INTERVAL_MIN
         };
-        Ok((reading * INTERVAL_FACTOR).max(least).min(INTERVAL_MAX))
+        (reading * INTERVAL_FACTOR).max(least).min(INTERVAL_MAX)
     }
 
     fn expiry_condition(&self, table: &Table) -> Option<Condition> {

@@ -125,11 +125,16 @@ class Cluster(contextlib.ExitStack):
             print(f"--- the end of {path.name}", *path.read_text().splitlines()[-10:], sep="\n")
             assert "panicked" not in path.read_text()
 
-    def metric(self, region, name):
-        """The value of a metric that has one series. The cluster needs `serves_http`."""
+    def series(self, region, name, **labels):
+        """The values of a metric's series that have these labels. The cluster needs `serves_http`."""
         with urllib.request.urlopen(f"{self.url(region, 'http')}/metrics", timeout=PATIENCE) as reply:
-            [line] = [it for it in reply.read().decode().splitlines() if it.startswith(name + "{")]
-        return float(line.split()[-1])
+            lines = [it for it in reply.read().decode().splitlines() if it.startswith(name + "{")]
+        return [float(it.split()[-1]) for it in lines if all(f'{key}="{value}"' in it for key, value in labels.items())]
+
+    def metric(self, region, name):
+        """The value of a metric that has one series."""
+        [value] = self.series(region, name)
+        return value
 
     def kill(self, region):
         self.processes[region].kill()

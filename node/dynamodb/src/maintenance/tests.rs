@@ -93,7 +93,7 @@ async fn job_that_outlasts_a_request_renews_its_reservation_and_delays_its_next_
 
     let node = timeout(PATIENCE, writable_node()).await.unwrap();
     let run = Maintenance::run_reserved(&node, JOB, slow_job(&node).boxed());
-    assert_eq!(timeout(PATIENCE, run).await, Ok(Ok(())));
+    assert_eq!(timeout(PATIENCE, run).await, Ok(Ok(true)));
     let next_run_ms = reservation(&node).await.unwrap().expires_at.ms();
     let pause = Duration::from_millis(next_run_ms.saturating_sub(node.now_ms()));
     assert!(pause > INTERVAL_MAX / 2, "{pause:?}");
