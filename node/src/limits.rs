@@ -771,6 +771,9 @@ pub(crate) const TOPOLOGY_VALUES_MAX: usize = 4096;
 /// How long the cluster lists a new node as waiting to join, after that node last announced itself.
 pub const JOINING_KEPT_FOR: Duration = Duration::from_secs(10);
 
+/// How long a configuration change waits for voters that are starting. It covers [`RECONNECT_PAUSE_MAX`] and a heartbeat interval.
+pub(crate) const VOTERS_START_WITHIN: Duration = Duration::from_secs(3);
+
 /// How long a node tries to get the cluster to agree on a topology change.
 pub const APPLY_WITHIN: Duration = Duration::from_secs(8);
 

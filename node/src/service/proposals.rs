@@ -16,12 +16,14 @@ use std::sync::Arc;
 
 use hansa_backup::predecessor::FIRST_CONFIGURATION;
 use hansa_consistency::configuration::{Change, Configuration, Proposal};
+use hansa_consistency::key::NodeId;
+use hansa_consistency::replica::Status;
 use hansa_consistency::request::{Applied, Reason};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::{Instant, timeout_at};
 
 use crate::failure::Failure;
-use crate::limits::APPLY_WITHIN;
+use crate::limits::{APPLY_WITHIN, STATUS_INTERVAL, VOTERS_START_WITHIN};
 use crate::service::Service;
 
 /// The part of a [`Service`] that tracks the configuration and orders its changes.
@@ -96,6 +98,7 @@ impl Service {
                            changed, so try again";
             Failure::rejected(Reason::Overloaded, message)
         };
+        self.wait_for_starting_voters().await;
         let held = timeout_at(deadline, self.proposals.change_turn.lock()).await;
         Ok(ChangeTurn {
             service: self,
@@ -103,6 +106,25 @@ impl Service {
             deadline,
             _held: held.map_err(busy)?,
         })
+    }
+
+    /// Waits briefly for voters that are probably starting. A new cluster serves strong requests with a majority, a moment before this node
+    /// hears that all nodes vote.
+    async fn wait_for_starting_voters(&self) {
+        let deadline = Instant::now() + VOTERS_START_WITHIN;
+        let is_starting = |status: &Status, node: &NodeId| {
+            let mut peers = status.peers.iter();
+            self.started.elapsed() < VOTERS_START_WITHIN
+                || peers.any(|it| it.node == *node && it.reachable)
+        };
+        loop {
+            let status = self.driver.status();
+            let mut missed = status.deciders_missed.iter();
+            if !missed.any(|it| is_starting(&status, it)) || Instant::now() >= deadline {
+                return;
+            }
+            tokio::time::sleep(STATUS_INTERVAL).await;
+        }
     }
 
     /// Fails at once if a configuration change cannot be decided now.
