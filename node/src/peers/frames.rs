@@ -233,7 +233,7 @@ mod tests {
     fn open() -> (Arc<Outboxes>, Frames) {
         let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
         let traffic = metrics.traffic(PEER, Direction::Sent);
-        let outboxes = Outboxes::new(&names(), NodeId(0), metrics);
+        let outboxes = Outboxes::new(&names().into(), NodeId(0), metrics);
         let outbox = Arc::clone(&outboxes.boxes.borrow()[&PEER]);
         let stream = outbox.open();
         outbox.start_flow_control(false);

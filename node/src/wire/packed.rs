@@ -90,11 +90,6 @@ impl<'a> Packable<'a> {
         Some(Packable { envelope, body }).filter(|it| it.entry_bytes() <= PACKED_ENTRY_BYTES_MAX)
     }
 
-    /// The message's kind, for metrics.
-    pub(crate) fn kind(&self) -> &'static str {
-        self.envelope.message.name()
-    }
-
     /// The total size of the message's log entries.
     pub(crate) fn entry_bytes(&self) -> usize {
         match self.body {

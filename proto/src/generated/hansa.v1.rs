@@ -8551,7 +8551,10 @@ pub struct PeerLoss {
 /// One frame on a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerFrame {
-    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10, 11, 12, 13")]
+    /// Requests an acknowledgement. Sent only to a peer with `PeerHello.acknowledges`.
+    #[prost(message, optional, tag = "16")]
+    pub mark: ::core::option::Option<PeerMark>,
+    #[prost(oneof = "peer_frame::Body", tags = "1, 2, 3, 4, 10, 11, 12, 13, 14, 15")]
     pub body: ::core::option::Option<peer_frame::Body>,
 }
 /// Nested message and enum types in `PeerFrame`.
@@ -8583,7 +8586,40 @@ pub mod peer_frame {
         /// from format 5 on.
         #[prost(bytes, tag = "13")]
         Packed(::prost::bytes::Bytes),
+        /// A part of a large frame. Sent only to a peer with `PeerHello.acknowledges`.
+        #[prost(message, tag = "14")]
+        Part(super::PeerPart),
+        /// Acknowledges the mark with this `sent_bytes`, and all earlier marks.
+        #[prost(uint64, tag = "15")]
+        Received(u64),
     }
+}
+/// A request for an acknowledgement, from which the sender measures the link's capacity.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerMark {
+    /// The bytes that the sender has sent on this stream, by its own count.
+    #[prost(uint64, tag = "1")]
+    pub sent_bytes: u64,
+    /// The time that urgent messages, large requests and bulk data have lost in the sender's queues, in microseconds.
+    /// Empty while the link is idle.
+    #[prost(uint64, repeated, tag = "2")]
+    pub lags_us: ::prost::alloc::vec::Vec<u64>,
+}
+/// A part of an encoded PeerFrame. Other frames can be sent between the parts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerPart {
+    /// Identifies the frame among those that are incomplete.
+    #[prost(uint32, tag = "1")]
+    pub queue: u32,
+    /// The next bytes of the frame.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// Whether the frame is now complete.
+    #[prost(bool, tag = "3")]
+    pub last: bool,
+    /// In the last part, as in PeerEnvelopeWithRequestIds.
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub difference: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Asks the connecting node to send the messages that it has queued and then to end its stream. The sender reads
 /// the stream to its end, so that it can answer every forwarded request. Nodes that do not know this message
@@ -8724,6 +8760,9 @@ pub struct PeerHello {
     /// keyspace. The older node's list must be a prefix of the newer node's list.
     #[prost(fixed64, repeated, tag = "18")]
     pub layout: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the sender acknowledges marks and assembles parts. Version 0.5.0 does not.
+    #[prost(bool, tag = "19")]
+    pub acknowledges: bool,
 }
 /// A protocol message with the header fields common to all messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10198,7 +10237,7 @@ pub mod peer_client {
             self
         }
         /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello`, and sends nothing else except `closing` when it shuts down.
+        /// `hello`, and sends nothing else except `received`, and `closing` when it shuts down.
         pub async fn link(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerFrame>,
@@ -10329,7 +10368,7 @@ pub mod peer_server {
             + std::marker::Send
             + 'static;
         /// A one-way link. The connecting node sends `hello` and then its messages. The other node replies with
-        /// `hello`, and sends nothing else except `closing` when it shuts down.
+        /// `hello`, and sends nothing else except `received`, and `closing` when it shuts down.
         async fn link(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerFrame>>,

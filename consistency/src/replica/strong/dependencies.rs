@@ -215,6 +215,7 @@ impl StrongState {
         StrongState {
             deferred: Default::default(),
             queueing: Default::default(),
+            link_shares: Default::default(),
             coordinators: Default::default(),
             owners: Default::default(),
             late_batches: super::late_batches::LateBatches::open(clock_bound),
