@@ -110,6 +110,8 @@ pub struct Link<T> {
     marks: VecDeque<OpenMark>,
     sent_bytes: u64,
     acknowledged_bytes: u64,
+    /// The bytes in flight up to which bulk data may grow before the next acknowledgement. A whole window at once would be a long queue.
+    ramp_bytes: usize,
     /// The position and the time of the newest mark.
     marked: (u64, Duration),
     /// Whether the last report to this node's replica had a lag, and whether the last mark had one.
@@ -131,6 +133,7 @@ impl<T> Default for Link<T> {
             marks: VecDeque::new(),
             sent_bytes: 0,
             acknowledged_bytes: 0,
+            ramp_bytes: 0,
             marked: (0, Duration::ZERO),
             has_reported_lag: false,
             has_marked_lag: false,
@@ -245,6 +248,11 @@ impl<T> Link<T> {
     pub fn acknowledge(&mut self, now: Duration, sent_bytes: u64) -> Option<LinkReport> {
         let count = self.marks.partition_point(|it| it.sent_bytes <= sent_bytes);
         let mark = self.marks.drain(..count).next_back()?;
+        let acknowledged = (mark.sent_bytes - self.acknowledged_bytes) as usize;
+        self.ramp_bytes = match self.bulk.is_empty() {
+            true => self.in_flight(),
+            false => self.limit(Class::Bulk),
+        } + acknowledged / 2;
         self.acknowledged_bytes = mark.sent_bytes;
         let window = self.window.as_mut()?;
         window.sample(now, mark.in_flight, now.saturating_sub(mark.sent_at));
@@ -254,7 +262,7 @@ impl<T> Link<T> {
 
     /// The size up to which a message is sent whole. An urgent message waits for at most one such frame.
     pub fn part_bytes(&self) -> usize {
-        let part = |it: &Window| (it.estimate() / PARTS_PER_WINDOW).min(PART_BYTES_MAX);
+        let part = |it: &Window| (it.bytes() / PARTS_PER_WINDOW).min(PART_BYTES_MAX);
         self.window.as_ref().map_or(usize::MAX, part)
     }
 
@@ -267,7 +275,11 @@ impl<T> Link<T> {
         match &self.window {
             None => usize::MAX,
             Some(window) if class == Class::Urgent || self.is_urgent_backlogged => {
-                window.bytes() + URGENT_HEADROOM_BYTES
+                window.estimate() + URGENT_HEADROOM_BYTES
+            }
+            Some(window) if class == Class::Bulk => {
+                let ramp = self.ramp_bytes.max(window.estimate() / 3);
+                ramp.min(window.bytes())
             }
             Some(window) => window.bytes(),
         }

@@ -131,10 +131,10 @@ fn an_idle_link_reports_nothing_and_keeps_its_window() {
     let mut path = Path::new(100 * MBIT);
     path.run(5000, &[COPY]);
     path.run(2000, &[]);
-    let window = path.link.limit(Class::Bulk);
+    let window = path.link.limit(Class::Value);
     path.round_trip_ms += 15;
     path.run(60_000, &[]);
-    assert_eq!((path.reports, path.link.limit(Class::Bulk)), (0, window));
+    assert_eq!((path.reports, path.link.limit(Class::Value)), (0, window));
 }
 
 #[test]

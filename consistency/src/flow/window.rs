@@ -23,7 +23,9 @@ pub(super) struct Window {
     base: Duration,
     base_at: Duration,
     newest_trip: Duration,
-    /// Whether the link is pausing for this period, to measure its base.
+    /// Whether the link has never had a queue for a whole period. Its window then grows faster.
+    is_starting: bool,
+    /// Whether the link is pausing to measure its base. The pause ends with the first sample of a nearly empty link, or with the period.
     is_pausing: bool,
     period: Period,
 }
@@ -60,6 +62,7 @@ impl Window {
             base: Duration::MAX,
             base_at: Duration::ZERO,
             newest_trip: Duration::ZERO,
+            is_starting: true,
             is_pausing: false,
             period: Period::new(Duration::ZERO),
         }
@@ -68,7 +71,7 @@ impl Window {
     /// The bytes that may be in flight now.
     pub(super) fn bytes(&self) -> usize {
         match self.is_pausing {
-            true => self.least_bytes,
+            true => self.least_bytes / 4,
             false => self.bytes,
         }
     }
@@ -97,12 +100,16 @@ impl Window {
         (self.base, self.newest_trip) = (self.base.min(trip), trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;
-        let carried = if trip <= self.base + self.queueing() / 4 {
+        let is_empty = trip <= self.base + self.queueing() / 4;
+        if is_empty {
             self.base_at = now;
-            fastest_growth
-        } else {
-            let carried = in_flight as u128 * horizon.as_micros() / trip.as_micros();
-            fastest_growth.min(carried as usize)
+        }
+        let carried = match is_empty && self.is_starting {
+            true => fastest_growth,
+            false => {
+                let carried = in_flight as u128 * horizon.as_micros() / trip.as_micros().max(1);
+                carried.min(fastest_growth as u128) as usize
+            }
         };
         let window = (carried + WINDOW_STEP_BYTES).clamp(self.least_bytes, WINDOW_BYTES_MAX);
         self.bytes = self.bytes.max(window);
@@ -110,7 +117,8 @@ impl Window {
         period.least_trip = period.least_trip.min(trip);
         period.least_in_flight = period.least_in_flight.min(in_flight);
         period.best_window = period.best_window.max(window);
-        if now >= period.began + (2 * horizon).max(WINDOW_PERIOD_MIN) {
+        let has_measured = self.is_pausing && in_flight <= self.least_bytes / 2;
+        if has_measured || now >= period.began + (2 * horizon).max(WINDOW_PERIOD_MIN) {
             self.end_period(now);
         }
     }
@@ -125,7 +133,7 @@ impl Window {
         let had_queue = period.least_trip > self.base + self.queueing() / 2
             && period.least_in_flight >= self.least_bytes / 2;
         if had_queue {
-            self.bytes = period.best_window;
+            (self.bytes, self.is_starting) = (period.best_window, false);
             self.is_pausing = now >= self.base_at + BASE_LASTS;
         }
     }
