@@ -35,6 +35,7 @@ macro_rules! capabilities {
 capabilities! {
     FORMAT_7 {
         RegionalDefault = "the default level regional, which a regional keyspace has unless it sets another `default_level`,",
+        ExpiryInPrepare = "a transaction's check of a row's expiration time",
     }
 }
 

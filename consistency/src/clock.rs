@@ -60,6 +60,11 @@ impl Hlc {
         self.0 >> 16
     }
 
+    /// The value in milliseconds, rounded up, as clients see an expiration time.
+    pub fn ms_rounded_up(self) -> u64 {
+        self.0.div_ceil(Hlc::from_ms(1).0)
+    }
+
     /// The value this many milliseconds later.
     pub fn plus_ms(self, ms: u64) -> Hlc {
         Hlc(self.0.saturating_add(ms << 16))

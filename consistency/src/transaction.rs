@@ -161,6 +161,8 @@ pub struct Target {
     pub row: Row,
     /// Whether the verdict or the reply depends on the row's value.
     pub reads: bool,
+    /// Whether it also depends on the row's expiry. Otherwise a touch does not conflict with the transaction.
+    pub reads_expiry: bool,
     /// Whether the verdict may write the row.
     pub writes: bool,
 }

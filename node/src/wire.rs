@@ -335,7 +335,7 @@ pub(crate) fn ttl(ms: u64) -> Result<Option<Duration>, Failure> {
 
 /// Converts a clock value to Unix milliseconds, rounded up. 0 stays 0.
 pub(crate) fn unix_ms(hlc: Hlc) -> u64 {
-    hlc.0.div_ceil(Hlc::from_ms(1).0)
+    hlc.ms_rounded_up()
 }
 
 /// Checks an etag that a client passes back.

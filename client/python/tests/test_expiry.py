@@ -49,8 +49,8 @@ def test_function_reads_the_expiry_after_its_own_writes(fakes, connect, backgrou
         Expiry(kind="absent"),
         Expiry(kind="default"),
     ]
-    sent = [(it.etag, it.keep_ttl, it.ttl_ms) for it in commit.body.items]
-    assert sent == [(b"e", True, 5000), (b"", False, 60_000), (b"", False, 0)]
+    sent = [(it.etag, it.if_expires_at_ms, it.keep_ttl, it.ttl_ms) for it in commit.body.items]
+    assert sent == [(b"e", 7000, True, 5000), (b"", 0, False, 60_000), (b"", 0, False, 0)]
 
 
 def test_touch_sends_its_ttl_and_returns_the_expiry(fakes, connect, background):

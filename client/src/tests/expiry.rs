@@ -125,3 +125,28 @@ async fn function_reads_the_expiry_after_its_own_writes() {
     assert_eq!(expires_at(&client, "a").await, None);
     assert!(expires_at(&client, "b").await.is_some());
 }
+
+#[tokio::test]
+async fn function_runs_again_after_a_touch_only_if_it_has_read_the_expiry() {
+    let (_cluster, client) = three().await;
+    for (reads_expiry, expected_runs) in [(false, 1), (true, 2)] {
+        client.put("profiles", "a", "1").ttl(MINUTE).await.unwrap();
+        let (client, mut runs) = (&client, 0);
+        let function = client.transaction(|tx| {
+            runs += 1;
+            let is_first = runs == 1;
+            async move {
+                tx.get("profiles", "a").await?;
+                if reads_expiry {
+                    tx.expiry("profiles", "a").await?;
+                }
+                if is_first {
+                    client.touch("profiles", "a").ttl(HOUR).await?;
+                }
+                Ok::<_, Error>(())
+            }
+        });
+        function.await.unwrap();
+        assert_eq!(runs, expected_runs);
+    }
+}

@@ -34,6 +34,8 @@ pub(crate) struct RowName {
 pub struct Item {
     pub(crate) name: RowName,
     expect: Option<Expect>,
+    /// The expiry that the version in the etag condition must have, in Unix milliseconds, or 0 for any.
+    pub(crate) if_expires_at_ms: u64,
     change: Option<Change>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) keeps_ttl: bool,
@@ -56,6 +58,7 @@ impl Item {
         Item {
             name,
             expect: None,
+            if_expires_at_ms: 0,
             change: None,
             ttl: None,
             keeps_ttl: false,
@@ -189,6 +192,7 @@ impl Item {
             sort: name.key.sort,
             field: name.field.map(register),
             expect: self.expect.clone(),
+            if_expires_at_ms: self.if_expires_at_ms,
             change: self.change.clone(),
             // Saturating is safe, because the server rejects any value above its limit.
             ttl_ms: u64::try_from(self.ttl.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),

@@ -1,6 +1,6 @@
 //! One run of a transaction's function: its reads and its buffered writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,6 +14,7 @@ use crate::error::{Applied, Error, ErrorKind};
 use crate::key::{Field, Key};
 use crate::reply::{FailedItem, Found, Got, Value};
 use crate::transact::item::{Item, RowName, check_count};
+use crate::wire::changes::unix_ms;
 
 /// The rows that a function has used.
 #[derive(Default)]
@@ -22,6 +23,8 @@ pub(super) struct Rows {
     /// stale and the server did not report the current one.
     known: BTreeMap<RowName, Option<Found>>,
     reads: BTreeMap<RowName, Found>,
+    /// The reads whose expiry the function has seen. A touch invalidates only those.
+    expiry_reads: BTreeSet<RowName>,
     writes: BTreeMap<RowName, Item>,
     /// The error of the first read that failed.
     pub(super) failure: Option<Error>,
@@ -38,7 +41,10 @@ impl Rows {
         let mut items = Vec::new();
         for (name, found) in &self.reads {
             let item = writes.remove(name);
-            let item = item.unwrap_or_else(|| Item::named(name.clone()));
+            let mut item = item.unwrap_or_else(|| Item::named(name.clone()));
+            if found.value.is_some() && self.expiry_reads.contains(name) {
+                item.if_expires_at_ms = found.expires_at.map_or(0, unix_ms);
+            }
             // The etag of an absent row changes when its tombstone is collected.
             items.push(match found.value {
                 Some(_) => item.if_etag(found.etag.clone()),
@@ -260,7 +266,8 @@ impl Transaction {
         if let Some(item) = write.as_ref().filter(|it| !it.keeps_ttl) {
             return Ok(Expiry::of_write(item));
         }
-        let stored = Expiry::of_stored(&self.read_stored(name).await?);
+        let stored = Expiry::of_stored(&self.read_stored(name.clone()).await?);
+        self.rows().expiry_reads.insert(name);
         Ok(match (stored, write) {
             (Expiry::Absent, Some(item)) => Expiry::of_write(&item),
             _ => stored,

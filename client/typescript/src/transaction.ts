@@ -47,6 +47,8 @@ interface Access {
   /** An item that only names the row. */
   row: pb.TransactItem;
   read?: Found;
+  /** The expiry of `read` if the function has seen it. A touch then invalidates the read. */
+  expiresAtMs?: bigint;
   write?: pb.TransactItem;
 }
 
@@ -85,6 +87,7 @@ export class Transaction {
     const { write } = access;
     if (!write || write.keepTtl) {
       const { found, expiresAt } = await this.#readStored(access);
+      if (found && expiresAt) access.expiresAtMs = BigInt(expiresAt.getTime());
       if (found) return expiresAt ? { kind: "at", at: new Date(expiresAt) } : { kind: "never" };
     }
     if (write?.change.case !== "put") return { kind: "absent" };
@@ -355,7 +358,8 @@ function withKeyspaces(error: unknown, rows: Access[]): unknown {
   return amend(error, { description, keyspace, field: inField >= 0 ? path.join(".") || undefined : error.field });
 }
 
-function itemOf({ row, read, write = row }: Access): pb.TransactItem {
+function itemOf({ row, read, expiresAtMs = 0n, write = row }: Access): pb.TransactItem {
   if (!read) return write;
-  return { ...write, expect: read.found ? { case: "etag", value: read.etag } : { case: "found", value: false } };
+  if (!read.found) return { ...write, expect: { case: "found", value: false } };
+  return { ...write, expect: { case: "etag", value: read.etag }, ifExpiresAtMs: expiresAtMs };
 }

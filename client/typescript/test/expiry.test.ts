@@ -55,8 +55,8 @@ describe("expiry", TIMEOUT, () => {
     ]);
     const commit = requests[1]?.body;
     assert.ok(commit?.case === "transact");
-    const sent = commit.value.items.map((it) => `${it.expect.case} ${it.keepTtl} ${it.ttlMs}`);
-    assert.deepEqual(sent, ["etag true 5000", "undefined false 60000", "undefined false 0"]);
+    const sent = commit.value.items.map((it) => `${it.expect.case} ${it.ifExpiresAtMs} ${it.keepTtl} ${it.ttlMs}`);
+    assert.deepEqual(sent, ["etag 7000 true 5000", "undefined 0 false 60000", "undefined 0 false 0"]);
   });
 });
 

@@ -99,6 +99,8 @@ pub struct Prepare {
     pub priority: Priority,
     /// The etag that the row must have, or `None` if the transaction has not read the row.
     pub expect: Option<Bytes>,
+    /// The expiry that the version with that etag must have, if the transaction depends on it. A touch changes only the expiry.
+    pub expires_at: Option<Hlc>,
     /// The new value, `Some(None)` for a delete, or `None` for a check.
     pub write: Option<Option<Bytes>>,
     /// The successive writes of combined transactions, or one write that keeps its expiry. The last one has the value of `write`. Empty
@@ -113,6 +115,7 @@ impl Prepare {
             owner,
             priority,
             expect: Some(NO_ETAG),
+            expires_at: None,
             write: None,
             versions: Vec::new(),
         }
@@ -136,7 +139,7 @@ impl Prepare {
 pub enum IntentStep {
     /// A strong read that reports a lock instead of waiting for it.
     Read,
-    /// Adds an intent, unless the row is locked or lacks the expected etag. It needs the attempt's request ID.
+    /// Adds an intent, unless the row is locked or lacks the expected etag or expiry. It needs the attempt's request ID.
     Prepare(Box<Prepare>),
     /// Reports the attempt's intent, and ensures that a late prepare of the attempt is never applied.
     Inspect(TransactionId),
@@ -239,7 +242,7 @@ pub enum IntentAnswer {
         /// The number of transactions among those requests that have no intent yet. Each can be a group that writes many versions.
         groups: u32,
     },
-    /// The prepare found another etag.
+    /// The prepare found another etag or expiry.
     Stale,
     /// After the step, the row has the attempt's intent.
     Held {
@@ -396,21 +399,38 @@ impl Encode for NewVersion {
     }
 }
 
+/// Takes the place of the flag for a present etag, and is followed by the etag and an expiry.
+const HAS_EXPIRY: u8 = 2;
+
 impl Encode for Prepare {
     fn encode(&self, out: &mut Encoder) {
         out.put(&self.owner);
         out.put(&self.priority);
-        out.option(self.expect.as_ref());
+        match self.expect.as_ref().zip(self.expires_at) {
+            Some((etag, expires_at)) => {
+                out.u8(HAS_EXPIRY);
+                out.put(etag);
+                out.put(&expires_at);
+            }
+            None => out.option(self.expect.as_ref()),
+        }
         let write = self.write.clone().map(NewValue);
         encode_write(out, write.as_ref(), &self.versions);
     }
     fn decode(input: &mut Decoder) -> Decoded<Prepare> {
-        let (owner, priority, expect) = (input.get()?, input.get()?, input.option()?);
+        let (owner, priority, what) = (input.get()?, input.get()?, "expected version");
+        let (expect, expires_at) = match input.u8(what)? {
+            0 => (None, None),
+            1 => (Some(input.get()?), None),
+            HAS_EXPIRY => (Some(input.get()?), Some(input.get()?)),
+            _ => return Err(DecodeError::Malformed { what }),
+        };
         let (write, versions) = decode_write(input, |it: &NewVersion| NewValue(it.value.clone()))?;
         Ok(Prepare {
             owner,
             priority,
             expect,
+            expires_at,
             write: write.map(|it| it.0),
             versions,
         })

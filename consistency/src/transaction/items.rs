@@ -16,6 +16,8 @@ pub enum Condition {
     Found(bool),
     /// The row has this version.
     Etag(Bytes),
+    /// The row has this version, and expires at this [rounded](crate::clock::Hlc::ms_rounded_up) time.
+    EtagAndExpiry(Bytes, u64),
     /// The row has this value.
     Value(Bytes),
     /// The value is a decimal integer that is not below this number. An absent value counts as 0.
@@ -57,6 +59,7 @@ impl Item {
         Target {
             row: self.row.clone(),
             reads: self.read || self.condition.is_some() || adds || self.keeps_ttl,
+            reads_expiry: self.read || matches!(self.condition, Some(Condition::EtagAndExpiry(..))),
             writes: self.change.is_some(),
         }
     }
@@ -65,7 +68,7 @@ impl Item {
     pub fn is_optimistic(&self) -> bool {
         matches!(
             self.condition,
-            Some(Condition::Etag(_) | Condition::Value(_))
+            Some(Condition::Etag(_) | Condition::EtagAndExpiry(..) | Condition::Value(_))
         )
     }
 
@@ -76,7 +79,8 @@ impl Item {
         let condition = match &self.condition {
             None => [0; 2],
             Some(Condition::Found(found)) => hash(&[u8::from(*found)], 1),
-            Some(Condition::Etag(etag)) => hash(etag, 2),
+            // A retry can reach a node of version 0.5.0, which ignores the expiry.
+            Some(Condition::Etag(etag) | Condition::EtagAndExpiry(etag, _)) => hash(etag, 2),
             Some(Condition::Value(value)) => hash(value, 3),
             Some(Condition::AtLeast(least)) => hash(&least.to_le_bytes(), 4),
         };
@@ -102,6 +106,9 @@ impl Item {
             None => true,
             Some(Condition::Found(found)) => current.value.is_some() == *found,
             Some(Condition::Etag(etag)) => current.etag == *etag,
+            Some(Condition::EtagAndExpiry(etag, ms)) => {
+                current.etag == *etag && current.expires_at.ms_rounded_up() == *ms
+            }
             Some(Condition::Value(value)) => current.value.as_ref() == Some(value),
             Some(Condition::AtLeast(least)) => integer(current)? >= *least,
         };

@@ -137,6 +137,7 @@ mod tests {
             let target = |number: &usize| Target {
                 row: Row::numbered(*number, 8),
                 reads: true,
+                reads_expiry: false,
                 writes: true,
             };
             let targets = rows.iter().map(target).collect();
@@ -160,6 +161,7 @@ mod tests {
             let target = Target {
                 row: Row::numbered(0, 8),
                 reads: true,
+                reads_expiry: false,
                 writes: true,
             };
             let call = Call {

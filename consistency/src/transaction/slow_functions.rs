@@ -28,7 +28,7 @@ impl Call {
     /// Marks the call as a run of a function that has read these items.
     pub fn set_function(&mut self, run: FunctionRun, items: &[Item]) {
         let etag = |item: &Item| match &item.condition {
-            Some(Condition::Etag(etag)) => etag.clone(),
+            Some(Condition::Etag(etag) | Condition::EtagAndExpiry(etag, _)) => etag.clone(),
             _ => Bytes::new(),
         };
         (self.function, self.read_etags) = (Some(run), items.iter().map(etag).collect());

@@ -70,6 +70,7 @@ fn commit(play: &mut Play, node: NodeId, value: u8, writes: usize) -> (Transacti
     let target = |at: usize| Target {
         row: row(KEYS[at]),
         reads: true,
+        reads_expiry: false,
         writes: at < writes,
     };
     let write = move |at: usize| (at < writes).then(|| Write::new(Some(vec![value].into()), None));

@@ -69,8 +69,10 @@ pub struct Wish {
 /// unary or HTTP call that does not set `attempt` is therefore forwarded to the node that issued its
 /// `issued_hlc`. If that node does not respond, the outcome is unknown.
 ///
-/// On a Pipe, an ID without `attempt` is treated as a first attempt. Set `attempt` and `first_node` when you
-/// retry on a Pipe to another node.
+/// Set `attempt` and `first_node` when you retry on a Pipe to another node. A client that does so in every retry,
+/// also to the same node, can open its Pipe with the metadata `hansa-attempts: numbered`. The node then need not
+/// record the failed condition of a transaction's first attempt, which is faster. A FunctionRun needs this metadata
+/// to get a reservation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RequestId {
     /// A random, nonzero number that identifies a sequence of writes. Writes that are in flight at the same time
@@ -1341,6 +1343,10 @@ pub struct TransactItem {
     /// Makes `put` or `add` keep the expiry of the replaced value, as in PutRequest. Not allowed without one of them.
     #[prost(bool, tag = "14")]
     pub keep_ttl: bool,
+    /// Extends the condition `etag`: the row must also have this `expires_at_ms`, which a touch changes without
+    /// changing the etag. 0 accepts any expiry. A node before version 0.6.0 ignores this field.
+    #[prost(uint64, tag = "15")]
+    pub if_expires_at_ms: u64,
     /// A condition on the row before the transaction. If any condition fails, no row is changed.
     #[prost(oneof = "transact_item::Expect", tags = "5, 6, 7, 8")]
     pub expect: ::core::option::Option<transact_item::Expect>,

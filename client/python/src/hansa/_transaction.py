@@ -50,6 +50,8 @@ _RowKey = tuple[str, bytes, bytes, Field | None]
 @dataclass
 class _Access:
     read: Lookup | None = None
+    # Whether the function has seen the expiry of `read`, which a touch then invalidates.
+    has_read_expiry: bool = False
     write: pb.TransactItem | None = None
 
 
@@ -127,6 +129,7 @@ class AsyncTransaction:
         if write is None or write.keep_ttl:
             stored = await self._read_stored(row, access)
             if stored.found:
+                access.has_read_expiry = True
                 return Expiry(kind="at" if stored.expires_at else "never", at=stored.expires_at)
         if write is None or write.delete:
             return Expiry(kind="absent")
@@ -207,6 +210,8 @@ class AsyncTransaction:
             item = _item(row)
             if read is not None:
                 item = item.if_etag(read.etag) if read.found else item.if_absent()
+                if access.has_read_expiry and read.expires_at:
+                    item._message.if_expires_at_ms = round(read.expires_at.timestamp() * 1000)
             if write is not None:
                 item._message.MergeFrom(write)
             items[row] = item._message

@@ -113,7 +113,9 @@ fn evaluate(item: &v1::TransactItem, row: &v1::BatchRow) -> Result<Option<Bytes>
     let holds = match &item.expect {
         None => true,
         Some(Expect::Found(found)) => row.found == *found,
-        Some(Expect::Etag(etag)) => row.etag == *etag,
+        Some(Expect::Etag(etag)) => {
+            row.etag == *etag && [0, row.expires_at_ms].contains(&item.if_expires_at_ms)
+        }
         Some(Expect::Value(wanted)) => value == Some(wanted),
         Some(Expect::AtLeast(minimum)) => number()? >= *minimum,
     };

@@ -291,7 +291,9 @@ impl StrongValue {
         // An owner row of a unique index outlives its row only if their prepares are less than this margin apart.
         let expires = operation.ttl.is_some() || prepare.versions.iter().any(|it| it.ttl_ms > 0);
         let is_late = expires && place.hlc > prepare.owner.tag.id.started.plus_ms(OWNER_MARGIN_MS);
-        if is_late || prepare.expect.as_ref().is_some_and(|it| *it != found) {
+        let expiry = self.state.as_ref().map(State::expires_at);
+        let is_touched = prepare.expires_at.is_some_and(|it| Some(it) != expiry);
+        if is_late || is_touched || prepare.expect.as_ref().is_some_and(|it| *it != found) {
             return Outcome::ConditionFailed { etag: found };
         }
         if prepare.write.is_some() {

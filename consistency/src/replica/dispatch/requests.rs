@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::effect::Note;
 use crate::key::{OpId, ShardId};
 use crate::register::intent::IntentStep;
@@ -15,7 +16,12 @@ use crate::replica::step::Step;
 use crate::replica::{Replica, Timer, admission};
 
 impl Replica {
-    pub(super) fn on_request(&mut self, step: &mut Step<'_>, id: OpId, request: Request) {
+    pub(super) fn on_request(&mut self, step: &mut Step<'_>, id: OpId, mut request: Request) {
+        if let Command::Intent(_, IntentStep::Prepare(prepare)) = &mut request.command
+            && !self.allows(Capability::ExpiryInPrepare)
+        {
+            prepare.expires_at = None;
+        }
         let job = self.open_unwatched_job(Requester::Client(id), request);
         if self.jobs.len() > self.batches.caps.open_requests {
             self.refuse(

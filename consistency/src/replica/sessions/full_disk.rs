@@ -194,6 +194,7 @@ mod tests {
                     number: 1,
                 },
                 expect: None,
+                expires_at: None,
                 write: Some(value),
                 versions: Vec::new(),
             };

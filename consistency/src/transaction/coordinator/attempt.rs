@@ -84,13 +84,13 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         self.contended.clear();
         self.turns.clear();
         for ((part, row), answer) in attempt.parts.iter().zip(&answers) {
-            let mut read = Bytes::new();
+            let (mut etag, mut expiry) = (Bytes::new(), None);
             if let Part::Row(at) = *part {
                 plan.rows[at].etag = answer.as_ref().map(IntentAnswer::etag).unwrap_or_default();
-                read = plan.rows[at].read_etag();
+                (etag, expiry) = (plan.rows[at].read_etag(), plan.rows[at].read_expiry());
             }
             if *answer == Ok(IntentAnswer::Stale) {
-                self.reader.outdated.insert((row.clone(), read));
+                self.reader.outdated.insert((row.clone(), etag, expiry));
             }
         }
         if answers.iter().any(|it| self.is_rejection(it)) {

@@ -39,6 +39,8 @@ pub(super) struct PlannedRow {
     pub(super) row: Row,
     /// The stored value, if a member depends on it.
     pub(super) read: Option<Observed>,
+    /// Whether a member depends on the row's expiry, which an earlier member may have kept from the stored value.
+    reads_expiry: bool,
     pub(super) writes: Vec<PlannedWrite>,
     /// The members that use the row. There is at least one.
     pub(super) users: Vec<usize>,
@@ -108,6 +110,11 @@ impl Evaluation {
         self.writes().iter().any(Option::is_some)
     }
 
+    /// Whether the verdict fails because of the target at this position. The error then shows the row.
+    fn fails_at(&self, index: usize) -> bool {
+        matches!(&self.verdict, Verdict::Fail(failed) if failed.iter().any(|it| it.0 == index))
+    }
+
     fn written_bytes(&self) -> usize {
         let writes = self.writes().iter().flatten();
         writes.flat_map(|it| &it.value).map(Bytes::len).sum()
@@ -120,6 +127,12 @@ impl PlannedRow {
             .as_ref()
             .map(|it| it.etag.clone())
             .unwrap_or_default()
+    }
+
+    /// The stored value's expiry, if a member depends on it and a touch can change it.
+    pub(super) fn read_expiry(&self) -> Option<Hlc> {
+        let read = self.read.as_ref().filter(|_| self.reads_expiry)?;
+        (read.value.is_some() && read.expires_at != Hlc::ZERO).then_some(read.expires_at)
     }
 }
 
@@ -159,19 +172,22 @@ impl Plan {
     /// Appends a member. `targets` has one entry for each of its values.
     fn add(&mut self, call: &Call, targets: &[Target], mut evaluation: Evaluation) {
         let member = self.evaluations.len();
-        for (index, Target { row, reads, .. }) in targets.iter().enumerate() {
+        for (index, target) in targets.iter().enumerate() {
+            let (row, reads) = (&target.row, target.reads);
             let at = *self.positions.entry(row.clone()).or_insert(self.rows.len());
             if at == self.rows.len() {
                 self.rows.push(PlannedRow {
                     row: row.clone(),
                     read: None,
+                    reads_expiry: false,
                     writes: Vec::new(),
                     users: Vec::new(),
                     etag: Bytes::new(),
                 });
             }
             let (planned, value) = (&mut self.rows[at], &evaluation.values[index]);
-            let (earlier_writes, reads) = (planned.writes.len(), *reads);
+            let earlier_writes = planned.writes.len();
+            planned.reads_expiry |= target.reads_expiry || evaluation.fails_at(index);
             if reads && earlier_writes == 0 {
                 planned.read = Some(value.clone());
             }

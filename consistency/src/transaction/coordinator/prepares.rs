@@ -47,6 +47,7 @@ impl Attempt {
             owner,
             priority: self.priority,
             expect: None,
+            expires_at: None,
             write: None,
             versions: Vec::new(),
         }
@@ -103,6 +104,7 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
             Part::Row(at) => {
                 let planned = &plan.rows[at];
                 prepare.expect = planned.read.as_ref().map(|it| it.etag.clone());
+                prepare.expires_at = planned.read_expiry();
                 #[cfg(feature = "mutants")]
                 prepare.expect.take_if(|_| self.skips_check(plan, at));
                 let is_slow = |user: &usize| self.members[*user].call.slow_run().is_some();

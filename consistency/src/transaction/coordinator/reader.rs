@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::clock::Hlc;
 use crate::key::Row;
 use crate::request::{Answer, Found, Reason, Refusal, Reply, Request};
 use crate::transaction::record::is_record;
@@ -18,8 +19,9 @@ pub(super) struct Reader<'a, H> {
     pub(super) steps: Steps<'a, H>,
     /// For each row, the result of its previous strong read.
     pub(super) confirmed: BTreeMap<Row, Observed>,
-    /// The rows and etags of the values that a strong operation has found to be replaced.
-    pub(super) outdated: BTreeSet<(Row, Bytes)>,
+    /// The rows and etags of the values that a strong operation has found to be replaced. If it has also compared the expiry, a value
+    /// with the same etag and another expiry may be current.
+    pub(super) outdated: BTreeSet<(Row, Bytes, Option<Hlc>)>,
 }
 
 impl<'a, H: Host> Reader<'a, H> {
@@ -37,8 +39,13 @@ impl<'a, H: Host> Reader<'a, H> {
         let mut outdated: BTreeMap<&Row, Vec<usize>> = BTreeMap::new();
         for (at, ((row, _), value)) in wanted.iter().zip(&mut values).enumerate() {
             let Ok(value) = value else { continue };
-            let is_outdated =
-                |it: &Observed| self.outdated.contains(&((*row).clone(), it.etag.clone()));
+            let is_outdated = |it: &Observed| {
+                let has = |expiry| {
+                    self.outdated
+                        .contains(&((*row).clone(), it.etag.clone(), expiry))
+                };
+                has(None) || has(Some(it.expires_at))
+            };
             if is_outdated(value)
                 && let Some(confirmed) = self.confirmed.get(*row)
             {

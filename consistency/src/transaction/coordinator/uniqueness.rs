@@ -47,11 +47,15 @@ struct Taken<'a> {
 type OwnerChanges<'a> = BTreeMap<Row, OwnerChange<'a>>;
 
 impl Call {
-    /// The targets. A target also reads its row if a unique index covers the row, because the old value determines the owner rows.
+    /// The targets. A target also reads its row if a unique index covers the row, because its value and expiry determine the owner rows.
     pub(super) fn planned_targets(&self) -> Vec<Target> {
-        let planned = |target: &Target| Target {
-            reads: target.reads || self.unique.iter().any(|it| it.covers(&target.row)),
-            ..target.clone()
+        let planned = |target: &Target| {
+            let is_covered = self.unique.iter().any(|it| it.covers(&target.row));
+            Target {
+                reads: target.reads || is_covered,
+                reads_expiry: target.reads_expiry || is_covered,
+                ..target.clone()
+            }
         };
         self.targets.iter().map(planned).collect()
     }
@@ -286,8 +290,12 @@ impl<'a, H: Host> Evaluator<'a, '_, H> {
         let first = self.targets.len();
         for row in rows {
             if self.targets.iter().all(|it| it.row != row) {
-                let (reads, writes) = (true, row.is_internal());
-                self.targets.push(Target { row, reads, writes });
+                self.targets.push(Target {
+                    writes: row.is_internal(),
+                    row,
+                    reads: true,
+                    reads_expiry: true,
+                });
             }
         }
         values.extend(self.read(first..self.targets.len()).await?);

@@ -8,7 +8,7 @@ use super::plan::Plan;
 use crate::key::Row;
 use crate::register::fence::fence_of;
 use crate::request::Refusal;
-use crate::transaction::{Host, IntentStep, Member};
+use crate::transaction::{Host, IntentStep, Member, Observed};
 
 impl<H: Host, M: Member> Coordinator<'_, H, M> {
     /// Returns whether strong reads prove that the values are a snapshot. A strong write took effect before it could be read locally, so
@@ -34,9 +34,14 @@ impl<H: Host, M: Member> Coordinator<'_, H, M> {
         let (reader, mut is_ordered) = (&mut self.reader, true);
         for (at, strong) in read.into_iter().zip(results.into_iter().flatten()) {
             let (row, etag) = (&plan.rows[at].row, plan.rows[at].read_etag());
-            if strong.as_ref().is_none_or(|it| it.etag != etag) {
+            let expiry = plan.rows[at].read_expiry();
+            let is_stale =
+                |it: &Observed| it.etag != etag || expiry.is_some_and(|read| read != it.expires_at);
+            if strong.as_ref().is_none_or(is_stale) {
                 self.contended.insert(row.clone());
-                let replaced = strong.is_some().then(|| (row.clone(), etag.clone()));
+                let replaced = strong
+                    .is_some()
+                    .then(|| (row.clone(), etag.clone(), expiry));
                 reader.outdated.extend(replaced);
             }
             // An eventual write or an expiry takes effect only when a strong operation returns it, so it needs two rounds. So does a

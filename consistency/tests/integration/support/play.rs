@@ -228,7 +228,7 @@ impl Play {
             "stall" | "pass" | "resume" | "duplicate" | "time_out" | "abandon" | "recovery" => {
                 transactions::control(&mut self.cluster, self.size, &words)
             }
-            "stalled" | "intents" | "slots" | "published" => {
+            "stalled" | "lifetimes" | "intents" | "slots" | "published" => {
                 transactions::list(&self.cluster, self.size, &words)
             }
             "barrier" | "unchecked" | "checked" => {

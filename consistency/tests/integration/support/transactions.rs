@@ -23,6 +23,7 @@
 //! stalled                              lists the stalled steps
 //! recovery NODES                       only these nodes recover abandoned intents; `*` is all nodes, and `off` is none
 //! intents NODE                         lists the intents on the node's disk
+//! lifetimes                            for each row that the last transaction has read, the minutes from its write to its expiry
 //! slots                                prints each node's number of accepted values
 //! published NODE                       lists the rows of the node's log entries that have a transaction's tag
 //! ```
@@ -38,7 +39,9 @@ use hansa_consistency::layout;
 use hansa_consistency::port::{Family, Reader as _};
 use hansa_consistency::record::Entry;
 use hansa_consistency::register::acceptor::Accepted;
-use hansa_consistency::transaction::{Condition, FunctionRun, Item, ItemChange, TransactionNumber};
+use hansa_consistency::transaction::{
+    Condition, FunctionRun, Item, ItemChange, Observed, TransactionNumber,
+};
 use hansa_consistency::version::Stamp;
 
 use super::cluster::Cluster;
@@ -193,6 +196,7 @@ pub(super) fn list(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> V
     let list: Vec<String> = match words.at(0) {
         "stalled" => cluster.processes.stalled.iter().map(step).collect(),
         "slots" => cluster.machines.keys().map(slots).collect(),
+        "lifetimes" => lifetimes(cluster),
         "intents" => intents(cluster, node()),
         _ => published(cluster, node()),
     };
@@ -201,6 +205,17 @@ pub(super) fn list(cluster: &Cluster, size: ClusterSize, words: &Words<'_>) -> V
     } else {
         list.join(", ")
     }]
+}
+
+fn lifetimes(cluster: &Cluster) -> Vec<String> {
+    let last = cluster.processes.replies.values().next_back();
+    let committed = last.and_then(|it| it.as_ref().ok()).expect("a commit");
+    let minutes = |row: &Observed| {
+        let (_, written) = Stamp::version_and_time(&row.etag)?;
+        let ms = row.expires_at.ms().checked_sub(written.ms())?;
+        Some(format!("{}m", ms / 60_000))
+    };
+    committed.read.iter().filter_map(minutes).collect()
 }
 
 fn intents(cluster: &Cluster, node: NodeId) -> Vec<String> {

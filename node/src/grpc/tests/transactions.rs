@@ -142,6 +142,7 @@ async fn abandon(node: &Running, key: &[u8]) {
             number: 1,
         },
         expect: None,
+        expires_at: None,
         write: Some(Some("uncommitted".into())),
         versions: Vec::new(),
     };
@@ -179,6 +180,37 @@ async fn contended<T: std::fmt::Debug>(
         }
     }
     panic!("the node does not give up before the deadline");
+}
+
+#[tokio::test]
+async fn transaction_fails_after_a_touch_only_if_its_condition_has_the_expiry() {
+    let node = start().await;
+    commit(&node, json!([{"key": "a", "put": "1", "ttl_ms": 600_000}])).await;
+    let read = commit(&node, json!([{"key": "a", "read": true}])).await;
+    let row = &read.rows[0];
+    let check = async |ms: u64| {
+        let mut request = request(json!([{"key": "a"}, {"key": "b", "add": 1}]));
+        request.items[0].expect = Some(v1::transact_item::Expect::Etag(row.etag.clone()));
+        request.items[0].if_expires_at_ms = ms;
+        send(&node, request).await.err().map(|it| it.reason)
+    };
+    assert_eq!(check(row.expires_at_ms).await, None);
+    let touch = v1::TouchRequest {
+        keyspace: "profiles".to_owned(),
+        key: "a".into(),
+        ttl_ms: 3_600_000,
+        ..v1::TouchRequest::default()
+    };
+    let touched = node.kv().await.touch(touch).await.unwrap().into_inner();
+    assert_eq!(check(row.expires_at_ms).await.unwrap(), "CONDITION_FAILED");
+    assert_eq!(check(touched.expires_at_ms).await, None);
+    assert_eq!(check(0).await, None);
+
+    let without_etag = json!([{"key": "a", "found": true, "if_expires_at_ms": 1}]);
+    assert_eq!(
+        rejection(&node, without_etag).await,
+        "INVALID items[0].if_expires_at_ms"
+    );
 }
 
 #[tokio::test]

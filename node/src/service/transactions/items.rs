@@ -224,6 +224,14 @@ fn item_from_wire(names: &Names, item: v1::TransactItem) -> Result<Item, Failure
         Some(Expect::Value(value)) => Some(Condition::Value(wire::value("value", value)?)),
         Some(Expect::AtLeast(least)) => Some(Condition::AtLeast(least)),
     };
+    let condition = match (condition, item.if_expires_at_ms) {
+        (condition, 0) => condition,
+        (Some(Condition::Etag(etag)), ms) => Some(Condition::EtagAndExpiry(etag, ms)),
+        _ => {
+            let message = "this condition applies only with `etag`; set both, or omit it";
+            return Err(Failure::invalid("if_expires_at_ms", message));
+        }
+    };
     let change = match item.change {
         None if condition.is_none() && !item.read => {
             return Err(Failure::invalid(

@@ -881,7 +881,7 @@ class FunctionRun(_message.Message):
     def __init__(self, id: _Optional[int] = ..., earlier_runs: _Optional[int] = ..., run_ms: _Optional[int] = ...) -> None: ...
 
 class TransactItem(_message.Message):
-    __slots__ = ("keyspace", "key", "sort", "field", "found", "etag", "value", "at_least", "put", "delete", "add", "ttl_ms", "read", "keep_ttl")
+    __slots__ = ("keyspace", "key", "sort", "field", "found", "etag", "value", "at_least", "put", "delete", "add", "ttl_ms", "read", "keep_ttl", "if_expires_at_ms")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SORT_FIELD_NUMBER: _ClassVar[int]
@@ -896,6 +896,7 @@ class TransactItem(_message.Message):
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     READ_FIELD_NUMBER: _ClassVar[int]
     KEEP_TTL_FIELD_NUMBER: _ClassVar[int]
+    IF_EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     sort: bytes
@@ -910,7 +911,8 @@ class TransactItem(_message.Message):
     ttl_ms: int
     read: bool
     keep_ttl: bool
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., found: bool = ..., etag: _Optional[bytes] = ..., value: _Optional[bytes] = ..., at_least: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., read: bool = ..., keep_ttl: bool = ...) -> None: ...
+    if_expires_at_ms: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., sort: _Optional[bytes] = ..., field: _Optional[_Union[Field, _Mapping]] = ..., found: bool = ..., etag: _Optional[bytes] = ..., value: _Optional[bytes] = ..., at_least: _Optional[int] = ..., put: _Optional[bytes] = ..., delete: bool = ..., add: _Optional[int] = ..., ttl_ms: _Optional[int] = ..., read: bool = ..., keep_ttl: bool = ..., if_expires_at_ms: _Optional[int] = ...) -> None: ...
 
 class TransactReply(_message.Message):
     __slots__ = ("header", "rows", "replayed", "written", "transaction_id")

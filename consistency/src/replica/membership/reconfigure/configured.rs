@@ -70,10 +70,6 @@ impl Replica {
     }
 
     /// Whether this node knows that every node reads a stored format with this capability.
-    #[expect(
-        dead_code,
-        reason = "no capability of the current format affects the core"
-    )]
     pub(crate) fn allows(&self, capability: Capability) -> bool {
         capability.is_in(self.membership.format)
     }

@@ -24,6 +24,9 @@ pub(super) fn meets(row: &Observed, condition: &Condition) -> bool {
     match condition {
         Condition::Found(found) => row.value.is_some() == *found,
         Condition::Etag(etag) => row.etag == *etag,
+        Condition::EtagAndExpiry(etag, ms) => {
+            row.etag == *etag && row.expires_at.ms_rounded_up() == *ms
+        }
         Condition::Value(value) => row.value.as_ref() == Some(value),
         Condition::AtLeast(least) => balance(row.value.as_ref()).is_some_and(|it| it >= *least),
     }
@@ -34,7 +37,7 @@ fn options_of(request: &ClientRequest) -> Vec<Count> {
     let of_item = |item: &Item| {
         let condition = item.condition.as_ref().map(|it| match it {
             Condition::Found(_) => Count::GroupedIfFound,
-            Condition::Etag(_) => Count::GroupedIfVersion,
+            Condition::Etag(_) | Condition::EtagAndExpiry(..) => Count::GroupedIfVersion,
             Condition::Value(_) => Count::GroupedIfValue,
             Condition::AtLeast(_) => Count::GroupedAtLeast,
         });

@@ -395,6 +395,7 @@ impl Transactions {
                 let target = |(at, row): (usize, &usize)| Target {
                     row: regional.rows[*row].clone(),
                     reads: true,
+                    reads_expiry: false,
                     writes: matches!(kind, Kind::Transact(writes) if at < *writes),
                 };
                 let usual = Call::new(

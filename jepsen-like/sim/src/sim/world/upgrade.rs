@@ -39,6 +39,12 @@ impl Upgrade {
 }
 
 impl World {
+    /// Whether all nodes have the new format at this time.
+    pub(in crate::sim) fn has_switched_by(&self, time_us: u64) -> bool {
+        self.upgrade
+            .is_none_or(|it| it.begins_us + SPREAD_US <= time_us)
+    }
+
     /// Gives a node its format at startup, and plans its switch.
     pub(super) fn start_format(&mut self, node: NodeId) {
         let switch_us = self.upgrade.map(|it| it.time_of(node));

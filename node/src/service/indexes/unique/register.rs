@@ -44,11 +44,16 @@ impl Service {
         row: Row,
         deadline: Duration,
     ) -> Result<bool, Failure> {
-        let (reads, writes) = (true, false);
+        let target = Target {
+            row,
+            reads: true,
+            reads_expiry: true,
+            writes: false,
+        };
         let call = Call {
             unique: vec![index.clone()],
             registers_owners: true,
-            ..Call::new(vec![Target { row, reads, writes }], deadline)
+            ..Call::new(vec![target], deadline)
         };
         let service = self.shared()?;
         match service

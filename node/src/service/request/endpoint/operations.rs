@@ -350,6 +350,7 @@ impl LocalNode {
                 targets.push(Target {
                     row: self.resolve(address)?,
                     reads: *access != Access::Replace,
+                    reads_expiry: false,
                     writes: *access != Access::Read,
                 });
             }

@@ -5,8 +5,6 @@
 //!
 //! A version is *confirmed* if it is a strong write, a strong operation has shown it, or it was logged as chosen. Every later write builds on
 //! a confirmed version. Any other version is a weak write, which a strong write may or may not have absorbed.
-//!
-//! A transaction is validated by etags, which a touch keeps. The expiry that it reads can therefore be older than that of a completed touch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,7 +28,7 @@ const STEPS_PER_US: u64 = 1 << 20;
 /// The result of a strong operation on one row.
 #[derive(Clone, Debug)]
 pub(super) enum Effect {
-    /// A get or a scan has found this version.
+    /// A get, a scan or a transaction has found this version, with its expiry.
     Read(Observed),
     /// A transaction has found the version with this etag.
     Version(Bytes),

@@ -355,6 +355,9 @@ impl Queues {
             if let Some(read) = committed.read.get(at).filter(|it| !it.etag.is_empty()) {
                 self.check_condition(number, item, read, true);
                 self.note_shown(number, &item.row, read);
+                if item.read {
+                    self.note_expiry(world, number, &item.row, read);
+                }
             }
             let effect = effect_of_item(item, at, committed);
             if let Some(Effect::Write { etag, write, .. }) = &effect {
@@ -376,8 +379,21 @@ impl Queues {
                 self.check_condition(call.request, item, read, false);
             }
             self.note_shown(call.request, &item.row, read);
+            self.note_expiry(world, call.request, &item.row, read);
             let effect = Effect::Version(read.etag.clone());
             self.add_step(world, call.request, vec![(item.row.clone(), effect)]);
+        }
+    }
+
+    /// Subjects a row in a transaction's reply to Q5. The read is a separate step, because a step has one effect on each row. Prepares
+    /// check the expiry only in stored format 7.
+    fn note_expiry(&mut self, world: &World, number: usize, row: &Row, read: &Observed) {
+        if world.has_switched_by(self.requests[number].began_us) {
+            self.add_step(
+                world,
+                number,
+                vec![(row.clone(), Effect::Read(read.clone()))],
+            );
         }
     }
 

@@ -89,7 +89,7 @@ impl Queues {
             10..13 => Command::Touch(row),
             kind => {
                 let expect = match self.condition(&row) {
-                    Condition::Etag(etag) => Expect::Etag(etag),
+                    Condition::Etag(etag) | Condition::EtagAndExpiry(etag, _) => Expect::Etag(etag),
                     Condition::Value(value) => Expect::Value(value),
                     Condition::Found(_) | Condition::AtLeast(_) => Expect::Absent,
                 };

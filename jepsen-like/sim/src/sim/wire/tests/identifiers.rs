@@ -104,6 +104,7 @@ fn attempt_keeps_its_record_and_its_writes() {
                 number,
             },
             expect: None,
+            expires_at: None,
             write: Some(Some(Bytes::from(value))),
             versions: Vec::new(),
         };
