@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use hansa_proto::v1::kv_client::KvClient;
 use hansa_proto::v1::{Hello, PipeReply, PipeRequest, pipe_reply, pipe_request};
-use hansa_proto::{MESSAGE_BYTES_MAX, PROGRESS_METADATA};
+use hansa_proto::{ATTEMPTS_METADATA, MESSAGE_BYTES_MAX, PROGRESS_METADATA};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -247,10 +247,10 @@ impl Stream {
         let (outbox, outgoing) = mpsc::unbounded_channel();
         let requests = UnboundedReceiverStream::new(outgoing).map(Outgoing::into_request);
         let mut requests = tonic::Request::new(requests);
-        let (name, value) = PROGRESS_METADATA;
-        requests
-            .metadata_mut()
-            .insert(name, MetadataValue::from_static(value));
+        for (name, value) in [PROGRESS_METADATA, ATTEMPTS_METADATA] {
+            let value = MetadataValue::from_static(value);
+            requests.metadata_mut().insert(name, value);
+        }
         let refused = |status: Status| Error::unreachable(describe_handshake_status(&status));
         let mut replies = client.pipe(requests).await.map_err(refused)?.into_inner();
         let hello = match replies.message().await.map_err(refused)? {

@@ -51,5 +51,8 @@ pub const UNANSWERED_TRAILER: (&str, &str) = ("hansa-unanswered", "not-applied")
 /// The name and value of the request metadata with which a client asks a `Pipe` for progress messages during slow uploads.
 pub const PROGRESS_METADATA: (&str, &str) = ("hansa-progress", "1");
 
+/// The name and value of the request metadata with which a client promises to increase `attempt` in every retry on a `Pipe`.
+pub const ATTEMPTS_METADATA: (&str, &str) = ("hansa-attempts", "numbered");
+
 /// The maximum size of an encoded message that either side accepts, in bytes. It fits the largest value, its key and one more page.
 pub const MESSAGE_BYTES_MAX: usize = 4 << 20;

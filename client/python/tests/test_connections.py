@@ -145,7 +145,7 @@ def test_progress_of_an_upload_ends_silence(fakes, connect, monkeypatch):
     monkeypatch.setattr("hansa._pipe.SILENT_AFTER", 0.1)
     _, eu = fakes.add("us-1"), fakes.add("eu-1")
     client = connect()
-    assert eu.metadata["hansa-progress"] == "1"
+    assert (eu.metadata["hansa-progress"], eu.metadata["hansa-attempts"]) == ("1", "numbered")
     eu.answers_pings = False
     eventually(lambda: client.endpoints()[0].node == "us-1", "the silent node to be avoided")
 

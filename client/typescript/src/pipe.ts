@@ -84,6 +84,8 @@ export class Pipe {
       const metadata = await attempt.wait(dialer.metadata());
       // The node then reports that it is receiving a large request.
       metadata["hansa-progress"] = "1";
+      // Every retry has an attempt number, so the node need not record the failure of a first attempt.
+      metadata["hansa-attempts"] = "numbered";
       const askedAt = new Instant();
       const handshake = new Promise<Pipe>((resolve, reject) => {
         const notHansa = (why: string) =>

@@ -105,6 +105,7 @@ describe("links", { ...TIMEOUT, concurrency: true }, () => {
     await client.put("k", "a", "v");
     assert.deepEqual([wasSilent, link.connections], [false, 1]);
     assert.deepEqual(node.streams[0]?.metadata.get("hansa-progress"), ["1"]);
+    assert.deepEqual(node.streams[0]?.metadata.get("hansa-attempts"), ["numbered"]);
   });
 
   test("a dead connection is closed", async (t) => {

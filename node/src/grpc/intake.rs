@@ -36,6 +36,8 @@ pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Req
     if DiskRules::of_process().broken(DiskMutant::PipeTrusted) {
         shown.who = Who::Node(gate.service.node);
     }
+    let (name, value) = hansa_proto::ATTEMPTS_METADATA;
+    let numbers_attempts = request.headers().get(name).is_some_and(|it| it == value);
     let (progress, body) = Progress::watch(request);
     let intake = Box::new(Intake {
         gate: gate.clone(),
@@ -52,6 +54,7 @@ pub(super) fn open(gate: &Gate, call: Call, mut shown: Credentials, request: Req
     });
     let mut replies = Replies::new(Arc::clone(&gate.service), shown, requests.boxed());
     replies.progress = progress;
+    replies.numbers_attempts = numbers_attempts;
     let mut response = Response::new(Body::new(EncodedReplies {
         replies,
         last: None,

@@ -39,6 +39,7 @@ macro_rules! unary {
             traceparent: traced,
             batch_capacity: None,
             remote_places: None,
+            numbers_attempts: false,
         };
         match $kv
             .service

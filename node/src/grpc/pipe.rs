@@ -110,6 +110,8 @@ pub(super) struct Replies<S> {
     shutdown: CloseSignal,
     /// Set if the client has asked for progress messages.
     pub(super) progress: Option<Progress>,
+    /// See [`RequestContext::numbers_attempts`].
+    pub(super) numbers_attempts: bool,
 }
 
 /// Returns a future that completes when a topology change restricts one more keyspace, or key prefix of a keyspace, to regions other than
@@ -154,6 +156,7 @@ impl<S> Replies<S> {
             begun: 0,
             last: None,
             progress: None,
+            numbers_attempts: false,
         }
     }
 
@@ -269,7 +272,7 @@ impl<S> Replies<S> {
         body: Option<RequestBody>,
         memory: Result<Option<Arc<RequestMemory>>, Failure>,
     ) -> PendingReply {
-        let shared = Arc::clone(&self.shared);
+        let (shared, numbers_attempts) = (Arc::clone(&self.shared), self.numbers_attempts);
         // The future has several kilobytes. With the allocation first, the compiler can build it in place instead of copying it.
         let place = Box::new_uninit();
         let reply = async move {
@@ -280,6 +283,7 @@ impl<S> Replies<S> {
                 traceparent: None,
                 batch_capacity: Some(&shared.batch_capacity),
                 remote_places: Some(&shared.remote_places),
+                numbers_attempts,
             };
             let served = match (body, memory) {
                 (_, Err(failure)) => Err(failure),

@@ -12,7 +12,7 @@ use hansa_proto::v1;
 use crate::failure::Failure;
 use crate::limits::NODES_MAX;
 
-/// The attempt number that the node fills in if an HTTP or unary gRPC request has none, and so may or may not be a retry.
+/// The attempt number that the node fills in if a request has none, and may or may not be a retry.
 pub(crate) const UNKNOWN_ATTEMPT: u32 = u32::MAX;
 
 /// The low bits of a clock value that identify the node that sent it to a client. This leaves 64 values per
@@ -47,8 +47,7 @@ pub(crate) fn check_complete(id: &v1::RequestId) -> Result<(), Failure> {
     }
 }
 
-/// Whether the attempt number comes from the client. That is always the case on `Pipe`, the gRPC stream that carries many requests, because
-/// there a missing number means a first attempt.
+/// Whether the attempt number comes from the client.
 pub(crate) fn has_attempt_number(id: &v1::RequestId) -> bool {
     id.attempt != UNKNOWN_ATTEMPT
 }

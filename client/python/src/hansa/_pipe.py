@@ -38,6 +38,8 @@ CONFIRMED_FOR = 3.0
 
 # Makes the node send empty replies while it receives a large request, behind which the pings wait.
 _PROGRESS = ("hansa-progress", "1")
+# Promises that every retry has an attempt number, so the node need not record the failure of a first attempt.
+_ATTEMPTS = ("hansa-attempts", "numbered")
 
 
 class NotSent(Exception):
@@ -138,7 +140,7 @@ class Pipe:
 
     async def handshake(self) -> None:
         """Waits for the node's `Hello`, and measures the round trip. The caller limits the time."""
-        self.connection.start("/hansa.v1.Kv/Pipe", (*self.metadata, _PROGRESS), self._stream)
+        self.connection.start("/hansa.v1.Kv/Pipe", (*self.metadata, _PROGRESS, _ATTEMPTS), self._stream)
         greeting = await self._greeting
         if greeting is None:
             raise unreachable(self._why_closed)

@@ -266,3 +266,33 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
     let end = tokio::time::timeout(Duration::from_secs(10), replies.message());
     assert!(end.await.unwrap().unwrap().is_none());
 }
+
+#[tokio::test]
+async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
+    let node = run(ALONE).await;
+    for (key, numbers_attempts) in [("a", false), ("b", true)] {
+        let (requests, asked) = mpsc::channel(1);
+        let mut call = tonic::Request::new(ReceiverStream::new(asked));
+        if numbers_attempts {
+            let (name, value) = hansa_proto::ATTEMPTS_METADATA;
+            call.metadata_mut().insert(name, value.parse().unwrap());
+        }
+        let mut replies = node.kv().await.pipe(call).await.unwrap().into_inner();
+        next(&mut replies).await;
+        let items = serde_json::json!([{"key": key, "found": true, "put": "2"}]);
+        let mut request = super::transactions::request(items);
+        request.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
+        let mut fails = async || {
+            let body = RequestBody::Transact(request.clone());
+            requests.send(ask(1, body)).await.unwrap();
+            match next(&mut replies).await.1 {
+                Body::Transact(_) => false,
+                Body::Error(error) if error.reason == "CONDITION_FAILED" => true,
+                other => panic!("{other:?}"),
+            }
+        };
+        assert!(fails().await);
+        super::transactions::commit(&node, serde_json::json!([{"key": key, "put": "1"}])).await;
+        assert_eq!(fails().await, !numbers_attempts);
+    }
+}

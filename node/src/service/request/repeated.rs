@@ -5,8 +5,9 @@
 //! value that a node gave to the client, and the lowest bits of that value identify the node. That node is treated as the receiver of the
 //! first attempt, and every other node forwards the write to it.
 //!
-//! This does not apply on a `Pipe` (a client's request stream), where an ID without an attempt number is a first attempt. Clients that
-//! use Pipes take clock values from several nodes, so the value does not show which node received the write.
+//! On a `Pipe` (a client's request stream), a retry needs an attempt number if it goes to another node. Clients that use Pipes take clock
+//! values from several nodes, so the value does not show which node received the write. An ID without a number can still repeat an attempt
+//! on this node, unless the Pipe's metadata rules that out.
 
 use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
@@ -70,6 +71,21 @@ impl Service {
         match options.and_then(|it| it.request_id.as_ref()) {
             Some(id) => failure.blame_client_if_ahead(Hlc(id.issued_hlc), self.hlc()),
             None => failure,
+        }
+    }
+
+    /// Marks a strong or regional write without an attempt number as a possible retry of an attempt on this node. If it runs as a
+    /// transaction, a failed condition is then recorded, so that another copy cannot be applied.
+    pub(super) fn assume_local_retry(
+        &self,
+        options: &mut Option<v1::RequestOptions>,
+        level: v1::Level,
+    ) {
+        let id = options.as_mut().and_then(|it| it.request_id.as_mut());
+        if let Some(id) = id.filter(|it| it.attempt == 0) {
+            id.attempt = UNKNOWN_ATTEMPT;
+            id.first_node = self.names().node_name(self.node).to_owned();
+            id.set_first_level(level);
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) batch_capacity: Option<&'a BatchCapacity>,
     /// The places of the request's `Pipe` for requests that wait for other nodes, or `None` for a unary or HTTP call.
     pub(crate) remote_places: Option<&'a RemotePlaces>,
+    /// Whether the client has promised that a request without an attempt number is never a retry.
+    pub(crate) numbers_attempts: bool,
 }
 
 impl<'a> RequestContext<'a> {
@@ -56,6 +58,7 @@ impl<'a> RequestContext<'a> {
             traceparent,
             batch_capacity: None,
             remote_places: None,
+            numbers_attempts: false,
         }
     }
 }
@@ -125,6 +128,8 @@ impl Service {
                 }
                 if request_context.batch_capacity.is_none() {
                     self.assign_first_node(repeated::options(&mut body), request.needs_quorum())?;
+                } else if !request_context.numbers_attempts && request.needs_quorum() {
+                    self.assume_local_retry(repeated::options(&mut body), request.level);
                 }
                 let known = known_etag(command, options)?;
                 let (stretch, hides_total) = (stretch?, self.hides_total(&principal, id, &body));
