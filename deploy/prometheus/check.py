@@ -34,6 +34,7 @@ RARE = {
     "hansa_index_duplicates",
     "hansa_index_incomplete_shards",
     "hansa_index_unchecked_rows",
+    "hansa_peer_keyspace_bytes_total",
     "hansa_peer_shards_behind",
     "hansa_plain_connections",
     "hansa_repair_bytes_total",

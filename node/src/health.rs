@@ -66,7 +66,7 @@ impl Severity {
 /// A cluster's health, as far as the queried nodes know.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Health {
-    /// The problems, the most severe first.
+    /// The problems, the most severe first. A finding with [`Severity::Ok`] is only a note.
     pub findings: Vec<(Severity, String)>,
     /// The number of regions that have voters.
     pub regions: usize,
@@ -443,7 +443,10 @@ fn of_node(reply: &StatusReply, role: Role, stale: Duration) -> Vec<(Severity, S
     wrong.extend_from_slice(&reply.table_warnings);
     wrong.extend_from_slice(&reply.restore_warnings);
     wrong.extend_from_slice(&reply.default_warnings);
-    critical.chain(wrong.into_iter().map(warning)).collect()
+    wrong.extend_from_slice(&reply.link_warnings);
+    let notes = reply.link_notes.iter().map(|it| (Severity::Ok, it.clone()));
+    let warnings = wrong.into_iter().map(warning);
+    critical.chain(warnings).chain(notes).collect()
 }
 
 #[cfg(test)]

@@ -17,10 +17,12 @@
 //! 9. `metrics/sites.rs`: the edge sites of a hub, and the link of a site.
 //! 10. `metrics/transactions.rs`: transactions and their recovery.
 //! 11. `metrics/indexes.rs`: the backfill and the checks of indexes.
+//! 12. `metrics/links.rs`: the load of the links to peers.
 
 mod http;
 mod indexes;
 mod keyspaces;
+mod links;
 mod operations;
 mod peers;
 mod recent;
@@ -56,6 +58,8 @@ pub(crate) use self::http::{Health, pages};
 use self::indexes::IndexMetrics;
 pub(crate) use self::indexes::UniqueFigures;
 use self::keyspaces::KeyspaceSeries;
+use self::links::LinkMetrics;
+pub(crate) use self::links::{LinkLoad, LinkMeter};
 use self::operations::UsedSeries;
 use self::recent::RecentDurations;
 pub(crate) use self::security::{Crossing, SecurityMetrics};
@@ -156,6 +160,10 @@ pub const METRICS: &[Described] = &[
     row("hansa_peer_staleness_seconds", "gauge", "seconds", "peer, peer_region", "Replication lag: this node has all writes that the peer had this many seconds ago. -1 if the node has never heard from the peer"),
     row("hansa_peer_messages_total", "counter", "messages", "peer, peer_region, direction, kind", "Messages exchanged with the peer, by message kind. The direction label is sent, received, dropped (the link was down or full) or oversized (too large to send)"),
     row("hansa_peer_bytes_total", "counter", "bytes", "peer, peer_region, direction", "Encoded size of the messages exchanged with the peer. The direction label has the same values as in hansa_peer_messages_total"),
+    row("hansa_peer_class_bytes_total", "counter", "bytes", "peer, peer_region, class", "Bytes sent to the peer. The class label is urgent (heartbeats, and votes, requests and replies of up to 4 KiB), value (larger ones) or bulk (log entries, copies of shards and repair)"),
+    row("hansa_peer_keyspace_bytes_total", "counter", "bytes", "keyspace, peer_region", "Bytes sent to the peers in a region, in messages about a keyspace. A message about several keyspaces counts for the first"),
+    row("hansa_peer_queue_seconds", "gauge", "seconds", "peer, peer_region, class", "Time that messages to the peer wait for the link: the median, over the last 5 seconds, of each second's longest wait"),
+    row("hansa_peer_saturated", "gauge", "0 or 1", "peer, peer_region", "1 if requests have exceeded the capacity of the link to the peer in most of the last 5 seconds. 0 if only bulk data fills the link"),
     row("hansa_peer_shards_behind", "gauge", "shards", "peer, peer_region", "Shards in which this node is missing log entries that the peer has announced"),
     row("hansa_damaged_rows", "gauge", "rows", "", "Rows that are damaged on this node and are waiting to be repaired from a peer"),
     row("hansa_repair_rows_total", "counter", "rows", "peer, peer_region", "Rows on this node that were missing or out of date and were repaired from the peer"),
@@ -407,6 +415,7 @@ pub(crate) struct Metrics {
     bytes: Family<PeerLabels, Counter>,
     behind: Family<PeerLabels, Gauge>,
     message_kinds: peers::Kinds,
+    links: LinkMetrics,
     damaged_rows: Gauge,
     pub(crate) verification: VerificationMetrics,
     repair_rows: Family<PeerLabels, Counter>,
@@ -496,6 +505,7 @@ impl Metrics {
             staleness: Family::default(),
             messages: Family::default(),
             message_kinds: peers::Kinds::default(),
+            links: LinkMetrics::default(),
             bytes: Family::default(),
             behind: Family::default(),
             damaged_rows: Gauge::default(),
@@ -527,6 +537,7 @@ impl Metrics {
         self.transactions.register(registry);
         self.indexes.register(registry);
         self.verification.register(registry);
+        self.links.register(registry);
         put(registry, "hansa_pipes", &self.pipes);
         put(registry, "hansa_request_memory_bytes", &self.request_memory);
         put(
@@ -791,6 +802,7 @@ impl Metrics {
             self.behind
                 .get_or_create(&labels)
                 .set(peer.shards_behind as i64);
+            self.export_link_load(peer, &labels);
         }
         self.damaged_rows.set(status.repair.damaged as i64);
         self.verification.repair(&status.repair);

@@ -41,6 +41,8 @@ pub struct PeerStatus {
     pub staleness: Option<Duration>,
     /// The number of shards in which this node lacks entries that the peer has announced.
     pub shards_behind: usize,
+    /// Whether requests have to wait for the link to the peer, or for the link from it.
+    pub link_saturated: bool,
 }
 
 /// A snapshot of a replica's status.
@@ -139,6 +141,7 @@ impl Replica {
                 round_trip: peer.trips.average(),
                 staleness: fresh_at.map(|at| monotonic.saturating_sub(at)),
                 shards_behind: peer.behind.len(),
+                link_saturated: peer.link.is_saturated(monotonic),
             }
         };
         Status {

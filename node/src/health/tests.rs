@@ -51,6 +51,19 @@ fn a_healthy_cluster_can_lose_a_region() {
 }
 
 #[test]
+fn a_saturated_link_is_a_warning_but_a_bulk_transfer_is_only_a_note() {
+    let (url, reply) = says(0, &[1, 2]);
+    let mut reply = reply.unwrap();
+    let check = |reply: &StatusReply| Health::of(&[(url.clone(), Ok(reply.clone()))], STALE);
+    reply.link_notes.push("bulk".to_owned());
+    assert_eq!(check(&reply).severity(), Severity::Ok);
+    reply.link_warnings.push("saturated".to_owned());
+    let expected = [(Severity::Warning, "saturated"), (Severity::Ok, "bulk")];
+    let expected = expected.map(|(severity, what)| (severity, what.to_owned()));
+    assert_eq!(check(&reply).findings, expected);
+}
+
+#[test]
 fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
     let (url, reply) = says(0, &[1, 2]);
     let reply = reply.map(|it| StatusReply {

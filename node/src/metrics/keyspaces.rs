@@ -60,6 +60,7 @@ impl Metrics {
         for purged in self.keyspaces.update(names).into_values() {
             self.security.remove_keyspace(&purged.name, names.regions());
             self.streams.remove_keyspace(&purged.name);
+            self.links.remove_keyspace(&purged.label, names.regions());
             self.remove_operations(&purged.label, purged.requests);
             self.conflicts.remove(&[("keyspace", purged.label)]);
         }
@@ -80,8 +81,9 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
+    use hansa_consistency::flow::Class;
     use hansa_consistency::key::NodeId;
 
     use super::*;
@@ -99,7 +101,7 @@ mod tests {
         let first = apply(&names(), "keyspaces.drill.type=set", &[]);
         let purged = apply(&first, "keyspaces.drill=none", &["drill".to_owned()]);
         let second = apply(&purged, "keyspaces.drill.type=set", &[]);
-        let metrics = Metrics::new(Arc::new(first), NodeId(0));
+        let metrics = Arc::new(Metrics::new(Arc::new(first), NodeId(0)));
         let count = |id: u16| {
             let took = Duration::from_millis(1);
             metrics.operation(Some(KeyspaceId(id)), ("get", "strong"), "ok", took);
@@ -115,6 +117,8 @@ mod tests {
         metrics.security.crossing("drill", "us");
         metrics.streams.count_stalled("drill", "stable");
         metrics.set_conflicts(&BTreeMap::new());
+        let sent = [(Class::Bulk, Some(KeyspaceId(2)), 100)];
+        metrics.link_meter(NodeId(1)).count(Instant::now(), sent);
         let others = lines("all").len();
 
         metrics.goes_by(&second, 0);

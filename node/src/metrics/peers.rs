@@ -24,7 +24,7 @@ impl Kinds {
     }
 }
 
-fn with(labels: &PeerLabels, name: &'static str, value: &str) -> PeerLabels {
+pub(super) fn with(labels: &PeerLabels, name: &'static str, value: &str) -> PeerLabels {
     let mut labels = labels.clone();
     labels.push((name, value.to_owned()));
     labels
@@ -51,6 +51,7 @@ impl Metrics {
     /// Removes all series of a peer that has left the cluster.
     pub(crate) fn forget_peer(&self, peer: NodeId) {
         let labels = peer_labels(&self.names.get(), peer);
+        self.forget_link(peer, &labels);
         self.link_up.remove(&labels);
         self.reachable.remove(&labels);
         self.rtt.remove(&labels);
@@ -76,16 +77,25 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
+    use hansa_consistency::flow::Class;
+    use hansa_consistency::key::KeyspaceId;
+
     use super::*;
+    use crate::metrics::tests::status;
     use crate::residency::tests::names;
 
     #[test]
     fn removed_peer_leaves_no_series() {
-        let metrics = Metrics::new(names(), NodeId(0));
+        let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
+        metrics.status(&status());
         for peer in [NodeId(1), NodeId(2)] {
             metrics.link(peer, true);
             metrics.message(peer, Direction::Sent, "append", 100);
             metrics.message(peer, Direction::Dropped, "heartbeat", 10);
+            let sent = [(Class::Bulk, Some(KeyspaceId(0)), 100)];
+            metrics.link_meter(peer).count(Instant::now(), sent);
         }
         metrics.forget_peer(NodeId(1));
         let text = metrics.encode().unwrap();
@@ -93,5 +103,8 @@ mod tests {
             !text.contains("peer=\"b\"") && text.contains("peer=\"c\""),
             "{text}"
         );
+        metrics.forget_peer(NodeId(2));
+        let text = metrics.encode().unwrap();
+        assert!(!text.contains("peer_region=\""), "{text}");
     }
 }

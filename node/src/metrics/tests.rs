@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use hansa_consistency::clock::Hlc;
+use hansa_consistency::flow::Class;
 use hansa_consistency::index::{IndexId, IndexProgress};
 use hansa_consistency::key::{KeyspaceId, RegionId};
 use hansa_consistency::replica::{PairProgress, PeerStatus, RepairProgress, Standing};
@@ -16,18 +17,20 @@ use crate::settings::{TOPOLOGY_EXAMPLE, TopologySpec};
 
 mod reference;
 
-fn metrics() -> Metrics {
+fn metrics() -> Arc<Metrics> {
     let topology = TopologySpec::from_text(Path::new("t"), TOPOLOGY_EXAMPLE).unwrap();
-    Metrics::new(Arc::new(topology.names().unwrap()), NodeId(0))
+    Arc::new(Metrics::new(Arc::new(topology.names().unwrap()), NodeId(0)))
 }
 
 /// Records a value in every metric, because a family without series is not exported.
-fn fill(metrics: &Metrics) {
+fn fill(metrics: &Arc<Metrics>) {
     metrics.security.crossing("profiles", "us-east");
     let spent = Duration::from_millis(90);
     metrics.operation(Some(KeyspaceId(0)), ("get", "strong"), "ok", spent);
     metrics.message(NodeId(1), Direction::Sent, "append", 100);
     metrics.link(NodeId(1), true);
+    let sent = [(Class::Bulk, Some(KeyspaceId(0)), 100)];
+    metrics.link_meter(NodeId(1)).count(Instant::now(), sent);
     metrics.connections("clients", 1);
     metrics.connection_refused("clients");
     metrics.handshake("clients", "tls");
@@ -78,7 +81,7 @@ fn fill(metrics: &Metrics) {
     metrics.sites.set_hub(&Default::default());
 }
 
-fn status() -> Status {
+pub(super) fn status() -> Status {
     Status {
         node: NodeId(0),
         region: RegionId(0),
@@ -102,6 +105,7 @@ fn status() -> Status {
             round_trip: Some(Duration::from_millis(90)),
             staleness: None,
             shards_behind: 2,
+            link_saturated: false,
         }],
         shards: 208,
         entries_applied: 12,
@@ -159,6 +163,8 @@ fn counts_carry_their_labels() {
         "peer=\"eu-central-1\",peer_region=\"eu-central\",direction=\"sent\",kind=\"append\"} 1",
         "peer=\"eu-central-1\",peer_region=\"eu-central\",direction=\"sent\"} 100",
         "hansa_peer_link_up{region=\"us-east\",node=\"us-east-1\",peer=\"eu-central-1\",peer_region=\"eu-central\"} 1",
+        "peer=\"eu-central-1\",peer_region=\"eu-central\",class=\"bulk\"} 100",
+        "keyspace=\"profiles\",peer_region=\"eu-central\"} 100",
         "note=\"absorbed\"} 1",
         "note=\"merged\"} 0",
         "hansa_conflicts_total{region=\"us-east\",node=\"us-east-1\",keyspace=\"profiles\"} 3",
@@ -214,7 +220,7 @@ async fn both_pages_are_served_and_shutdown_ends_the_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, pages(Arc::new(metrics()), Arc::new(Sick)));
+    let server = axum::serve(listener, pages(metrics(), Arc::new(Sick)));
     let server = tokio::spawn(
         server
             .with_graceful_shutdown(async { stopped.await.unwrap() })

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hansa_consistency::flow::{Lags, Mark, Piece};
@@ -19,7 +19,7 @@ use super::outbox::{Outbox, Parcel};
 use super::packed_rows::pack_rows;
 use super::request_ids::QueuedRequestIds;
 use crate::limits::MESSAGE_BYTES_MAX;
-use crate::metrics::Traffic;
+use crate::metrics::{LinkMeter, Traffic};
 use crate::wire::WireError;
 
 /// A frame without a mark.
@@ -55,16 +55,24 @@ pub(super) struct Frames {
     outbox: Arc<Outbox>,
     stream: u64,
     traffic: Traffic,
+    meter: LinkMeter,
     request_ids: RequestIdEncoder,
     unsent: BTreeMap<u32, Unsent>,
 }
 
 impl Frames {
-    pub(super) fn new(outbox: Arc<Outbox>, stream: u64, traffic: Traffic, peers: usize) -> Frames {
+    pub(super) fn new(
+        outbox: Arc<Outbox>,
+        stream: u64,
+        traffic: Traffic,
+        meter: LinkMeter,
+        peers: usize,
+    ) -> Frames {
         Frames {
             outbox,
             stream,
             traffic,
+            meter,
             request_ids: RequestIdEncoder::new(peers),
             unsent: BTreeMap::new(),
         }
@@ -73,11 +81,23 @@ impl Frames {
     /// Waits for the next frame. Returns `None` when the stream has ended.
     pub(super) async fn next(&mut self) -> Option<PeerFrame> {
         let mut pieces = self.outbox.next(self.stream).await?;
-        let body = match pieces.len() {
-            1 => self.body_of(pieces.pop()?)?,
-            _ => self.shared(pieces),
-        };
-        let bytes = body.encoded_len();
+        let (body, bytes);
+        if let [
+            Piece {
+                class, keyspace, ..
+            },
+        ] = pieces[..]
+        {
+            body = self.body_of(pieces.pop()?)?;
+            bytes = body.encoded_len();
+            // The piece has only an estimate, from before compression.
+            self.meter.count(Instant::now(), [(class, keyspace, bytes)]);
+        } else {
+            let messages = pieces.iter().map(|it| (it.class, it.keyspace, it.bytes));
+            self.meter.count(Instant::now(), messages);
+            body = self.shared(pieces);
+            bytes = body.encoded_len();
+        }
         self.traffic.count_bytes(bytes);
         Some(PeerFrame {
             body: Some(body),
@@ -233,11 +253,12 @@ mod tests {
     fn open() -> (Arc<Outboxes>, Frames) {
         let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
         let traffic = metrics.traffic(PEER, Direction::Sent);
+        let meter = metrics.link_meter(PEER);
         let outboxes = Outboxes::new(&names().into(), NodeId(0), metrics);
         let outbox = Arc::clone(&outboxes.boxes.borrow()[&PEER]);
         let stream = outbox.open();
         outbox.start_flow_control(false);
-        (outboxes, Frames::new(outbox, stream, traffic, 2))
+        (outboxes, Frames::new(outbox, stream, traffic, meter, 2))
     }
 
     /// Receives and acknowledges frames until none is left. Returns the messages of each frame that completes some.
@@ -294,6 +315,25 @@ mod tests {
         let received = receive(&mut frames, &mut assembly).concat();
         assert!(received == [envelope(Message::StartAsk), medium, large]);
         assert_eq!((assembly.bytes, frames.unsent.len()), (0, 0));
+    }
+
+    #[test]
+    fn whole_messages_and_parts_are_counted_for_their_class_and_keyspace() {
+        let (outboxes, mut frames) = open();
+        for message in [committed(1), committed(2), entries(0, 200_000)] {
+            outboxes.send(PEER, message);
+        }
+        receive(&mut frames, &mut Assembly::default());
+        let text = outboxes.metrics.encode().unwrap();
+        let value = |name: &str, label: &str| -> u64 {
+            let mut lines = text.lines();
+            let line = lines.find(|it| it.starts_with(name) && it.contains(label));
+            line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
+        };
+        let bulk = value("hansa_peer_class_bytes_total", "bulk");
+        assert!(bulk.abs_diff(value("hansa_peer_bytes_total", "sent")) < 10);
+        assert_eq!(value("hansa_peer_class_bytes_total", "urgent"), 0);
+        assert_eq!(value("hansa_peer_keyspace_bytes_total", "\"all\""), bulk);
     }
 
     #[test]

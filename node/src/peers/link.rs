@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
+use hansa_consistency::flow::LinkReport;
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
@@ -193,11 +194,15 @@ impl Link {
         *stood = true;
         let standing = LinkUpGuard::begin(self);
         tracing::info!(peer = self.peer_name(), "peer link is up");
+        let meter = self.metrics.link_meter(self.peer);
         let broken = loop {
             match incoming.message().await {
                 Ok(Some(frame)) => match frame.body {
                     Some(peer_frame::Body::Received(sent_bytes)) => {
                         if let Some(report) = self.outbox.acknowledge(sent_bytes) {
+                            if let LinkReport::Outgoing { lags, .. } = report {
+                                meter.record_lags(Instant::now(), lags);
+                            }
                             self.driver.link_busy(self.peer, report);
                         }
                     }
@@ -330,7 +335,8 @@ impl Link {
         let hello = frame(peer_frame::Body::Hello(self.greeting.hello()));
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
         let peers = self.service.names().members().count().saturating_sub(1);
-        let frames = Frames::new(Arc::clone(&self.outbox), number, traffic, peers);
+        let meter = self.metrics.link_meter(self.peer);
+        let frames = Frames::new(Arc::clone(&self.outbox), number, traffic, meter, peers);
         let messages = stream::unfold(frames, |mut frames| async move {
             Some((frames.next().await?, frames))
         });

@@ -12,6 +12,7 @@
 //! - `admin/repair.rs`: starting a repair and reporting its progress.
 //! - `admin/compact.rs`: starting a compaction and reporting its progress.
 //! - `admin/clocks.rs`: describing wrong clocks.
+//! - `admin/links.rs`: describing busy links.
 //! - `admin/confirm_time.rs`: adopting a jump of the clocks.
 //! - `admin/healing.rs`: waiting until the node may discard damaged shards.
 //! - `admin/conflicts.rs`: reading the conflict log.
@@ -29,6 +30,7 @@ mod conflicts;
 mod erase;
 mod healing;
 pub(crate) mod health;
+mod links;
 mod placement;
 mod repair;
 mod residency;
@@ -109,6 +111,7 @@ impl Service {
         let votes = status.standing == Standing::Voting && disk == Condition::Serving && answers;
         let hub = self.hub_status();
         let hub = hub.as_ref().map(HubProblems::of).unwrap_or_default();
+        let (link_warnings, link_notes) = self.link_findings(&status.peers);
         v1::StatusReply {
             cluster_id: names.cluster_id().to_owned(),
             node: names.node_name(self.node).to_owned(),
@@ -155,6 +158,8 @@ impl Service {
             ]
             .concat(),
             default_warnings: self.weak_default_warnings(),
+            link_warnings,
+            link_notes,
             restore_warnings: [self.restore_warnings(), self.consumer_warnings()].concat(),
             node_numbers_trouble: self.number_shortage().unwrap_or_default(),
             zone: names.zone(self.node).unwrap_or_default().to_owned(),

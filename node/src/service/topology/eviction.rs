@@ -192,6 +192,7 @@ mod tests {
             round_trip: None,
             staleness: None,
             shards_behind: 0,
+            link_saturated: false,
         };
         let peers: Vec<PeerStatus> = (1..regions).map(peer).collect();
         let needed = needed_lost_nodes(&names, &peers, RegionId(1));

@@ -30,7 +30,7 @@ struct Alert {
 }
 
 #[rustfmt::skip]
-const ALERTS: [Alert; 48] = [
+const ALERTS: [Alert; 49] = [
     Alert {
         name: "HansaNodeDown",
         expression: r#"up{job="hansa"} == 0"#,
@@ -129,6 +129,14 @@ const ALERTS: [Alert; 48] = [
         minutes: 2,
         severity: Severity::Warning,
         summary: "{{ $labels.node }} cannot reach its peer {{ $labels.peer }}",
+    },
+    Alert {
+        name: "HansaLinkSaturated",
+        // Rejected clients pause, so the link need not be saturated at every scrape.
+        expression: "avg_over_time(hansa_peer_saturated[5m]) > 0.5",
+        minutes: 5,
+        severity: Severity::Warning,
+        summary: "Requests exceed the capacity of the link from {{ $labels.node }} to {{ $labels.peer }}",
     },
     Alert {
         name: "HansaReplicationLag",
