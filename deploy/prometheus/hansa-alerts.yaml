@@ -114,6 +114,14 @@ groups:
         annotations:
           summary: "{{ $labels.node }} cannot reach its peer {{ $labels.peer }}"
           runbook: docs/operate/runbooks.md#hansapeerunreachable
+      - alert: HansaLinkSaturated
+        expr: "avg_over_time(hansa_peer_saturated[5m]) > 0.5"
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Requests exceed the capacity of the link from {{ $labels.node }} to {{ $labels.peer }}"
+          runbook: docs/operate/runbooks.md#hansalinksaturated
       - alert: HansaReplicationLag
         expr: "hansa_peer_staleness_seconds > 30"
         for: 5m

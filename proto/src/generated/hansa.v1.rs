@@ -4564,6 +4564,13 @@ pub struct StatusReply {
     /// that. Each names the command that ends it.
     #[prost(string, repeated, tag = "70")]
     pub default_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// A warning with advice for each saturated link from this node, with its recent traffic. This list and the next
+    /// describe at most three links.
+    #[prost(string, repeated, tag = "80")]
+    pub link_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The same description for each link on which only bulk data waits. That is not a problem.
+    #[prost(string, repeated, tag = "81")]
+    pub link_notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7658,7 +7665,7 @@ pub struct KeyspaceBarrier {
 /// A problem of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finding {
-    /// `warning` or `critical`.
+    /// `warning` or `critical`, or `ok` for a note that needs no action.
     #[prost(string, tag = "1")]
     pub severity: ::prost::alloc::string::String,
     /// A description of the problem.
