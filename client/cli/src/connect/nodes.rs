@@ -51,6 +51,14 @@ pub(crate) struct ClusterInfo {
     pub(crate) near: Vec<String>,
 }
 
+/// Orders the nodes for a failover. The nodes that lag in replication, or do not count toward quorums, come last. Otherwise the regions
+/// `near` come first, because pages from another region would cross a link outside its flow control.
+fn failover_rank(status: &StatusReply, near: &[String]) -> (bool, bool) {
+    let is_behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
+    let may_lack_writes = is_behind || status.standing() != Standing::Voting;
+    (may_lack_writes, !near.contains(&status.region))
+}
+
 impl ReachableNodes {
     /// Connects to the endpoints, and then to the other nodes in their topology.
     pub(crate) async fn find(
@@ -92,12 +100,7 @@ impl ReachableNodes {
             regions: topology.regions,
             keyspaces: topology.keyspaces,
         };
-        // Failover tries the nodes in this order, so put the nodes that lag in replication, or do not count toward quorums, last.
-        let lacks = |status: &StatusReply| {
-            let behind = status.peers.iter().any(|peer| peer.shards_behind > 0);
-            behind || status.standing() != Standing::Voting
-        };
-        found.sort_by_key(|it| lacks(&it.status));
+        found.sort_by_key(|it| failover_rank(&it.status, &cluster.near));
         let restricted = cluster.keyspaces.iter().filter(|it| it.restricted);
         let homes = restricted
             .map(|it| (it.name.clone(), it.regions.clone()))
@@ -287,5 +290,27 @@ impl<'a> FailoverRequest<'a> {
             sleep(pause).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failover_stays_in_the_region_of_the_endpoints_while_its_nodes_vote() {
+        let mut nodes = [
+            ("eu-1", Standing::Lost),
+            ("us-1", Standing::Voting),
+            ("eu-2", Standing::Voting),
+        ]
+        .map(|(node, standing)| StatusReply {
+            node: node.to_owned(),
+            region: node[..2].to_owned(),
+            standing: standing.into(),
+            ..StatusReply::default()
+        });
+        nodes.sort_by_key(|it| failover_rank(it, &["eu".to_owned()]));
+        assert_eq!(nodes.map(|it| it.node), ["eu-2", "us-1", "eu-1"]);
     }
 }
