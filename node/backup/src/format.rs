@@ -399,7 +399,7 @@ impl<W: Write> ShardEncoder<W> {
 }
 
 /// A page whose checksum was verified.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(PartialEq, Eq, Debug, Default)]
 pub struct StoredPage {
     /// The page's bytes.
     pub page: Vec<u8>,
