@@ -54,8 +54,17 @@ impl Network {
         listen: &[SocketAddr],
         round_trip: impl Fn(NodeIndex, NodeIndex) -> Duration,
     ) -> Result<Network> {
+        Network::grouped_proxies(listen, round_trip, |node| node).await
+    }
+
+    /// Like [`Network::proxies`], but a bandwidth limit applies to all wires from one group of nodes to another together.
+    pub(crate) async fn grouped_proxies(
+        listen: &[SocketAddr],
+        round_trip: impl Fn(NodeIndex, NodeIndex) -> Duration,
+        group_of: impl Fn(NodeIndex) -> usize,
+    ) -> Result<Network> {
         let delays = delays(listen.len(), round_trip);
-        let proxies = Proxies::start(listen, &delays).await?;
+        let proxies = Proxies::start(listen, &delays, group_of).await?;
         Ok(Network::new(delays, Carrier::Proxies(proxies)))
     }
 

@@ -1,32 +1,36 @@
-//! The bandwidth limit: one token bucket for each direction of a *link* (one simulated network path).
+//! The bandwidth limit of one direction of a *link* (one simulated network path).
 
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::settings::Direction;
-
 /// The maximum burst after an idle period, as a duration at the current rate. It is long enough that a late timer on a healthy
 /// machine does not reduce the bandwidth. It is short enough that the throughput over one second stays close to the limit.
 const BURST: Duration = Duration::from_millis(20);
 
-/// The buckets of a link.
+/// The place at which connections compete for a bandwidth limit. Like a router, it sends their bytes in the order of arrival, so one
+/// connection's backlog delays the others. Several links can share it ([`Link::start_through`](crate::Link::start_through)).
 #[derive(Debug, Default)]
-pub(crate) struct Buckets {
-    forward: Bucket,
-    backward: Bucket,
+pub struct Bottleneck {
+    /// Gives each chunk its turn when it is read.
+    queue: Bucket,
+    /// Limits the writes. The turns alone would allow a burst after a black hole, or after a change of the rate.
+    pub(crate) writes: Bucket,
 }
 
-impl Buckets {
-    pub(crate) fn direction(&self, direction: Direction) -> &Bucket {
-        match direction {
-            Direction::Forward => &self.forward,
-            Direction::Backward => &self.backward,
-        }
+impl Bottleneck {
+    /// Queues `bytes`, and returns the time at which the bytes before them have been sent.
+    pub(crate) fn enqueue(&self, rate: NonZeroU64, bytes: usize, now: Instant) -> Instant {
+        self.queue.grant(rate, bytes, now) - duration(rate, bytes)
+    }
+
+    /// Discards the turns that were given, so that they do not apply when the same limit is set again.
+    pub(crate) fn clear(&self) {
+        *self.queue.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 
-/// The bandwidth limit of one direction. Instead of a token count, it stores the time at which all granted bytes will have been
+/// A token bucket. Instead of a token count, it stores the time at which all granted bytes will have been
 /// sent. This is exact at every rate and needs no refill.
 #[derive(Debug, Default)]
 pub(crate) struct Bucket(Mutex<Option<Granted>>);
@@ -64,7 +68,7 @@ pub(crate) fn piece(rate: NonZeroU64) -> usize {
 /// The time needed to send these bytes.
 fn duration(rate: NonZeroU64, bytes: usize) -> Duration {
     let nanoseconds = bytes as u128 * 1_000_000_000 / u128::from(rate.get());
-    // The result fits in a u64: sending one `piece` takes at most `BURST`, or one second at the lowest rate.
+    // The result fits in a u64: even at the lowest rate, one read takes only hours.
     Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
 }
 
@@ -127,6 +131,16 @@ mod tests {
             bucket.grant(rate(1000), 1, later),
             later + Duration::from_millis(1)
         );
+    }
+
+    #[test]
+    fn a_chunk_waits_for_the_backlog_of_its_bottleneck_until_that_is_cleared() {
+        let (bottleneck, now) = (Bottleneck::default(), Instant::now());
+        assert_eq!(bottleneck.enqueue(rate(1000), 3000, now), now);
+        let turn = bottleneck.enqueue(rate(1000), 1, now);
+        assert_eq!(turn, now + Duration::from_secs(3));
+        bottleneck.clear();
+        assert_eq!(bottleneck.enqueue(rate(1000), 1, now), now);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::bucket::Buckets;
+use crate::bucket::Bottleneck;
 use crate::counters::{Counters, add};
 use crate::line::{End, Line, swallow};
 use crate::settings::{Born, Cut, Direction, State};
@@ -30,7 +30,8 @@ pub(crate) struct Context {
     pub(crate) state: watch::Receiver<State>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) timer: Arc<Timer>,
-    pub(crate) buckets: Buckets,
+    /// Indexed by [`Direction`].
+    pub(crate) bottlenecks: [Arc<Bottleneck>; 2],
 }
 
 /// The outcome of connecting to the target.
@@ -179,7 +180,7 @@ async fn carry_both(
         state: context.state.clone(),
         timer: &context.timer,
         cells: context.counters.direction(direction),
-        bucket: context.buckets.direction(direction),
+        bottleneck: &context.bottlenecks[direction as usize],
         born: *born,
         seed: number << 1 | u64::from(direction == Direction::Backward),
     };

@@ -36,7 +36,8 @@
 //! - **TCP events are delayed like data.** A half-close or a reset reaches the other end after the delay, and does not
 //!   pass through a [`Cut::Blackhole`].
 //! - **Bandwidth.** The limit applies to all connections of a direction together. In any second, the link delivers at
-//!   most the limit plus 20 ms' worth of bytes. It reaches the limit if there is enough to send.
+//!   most the limit plus 20 ms' worth of bytes. It reaches the limit if there is enough to send. The connections share one
+//!   queue, which is the direction's [`Bottleneck`].
 //! - **Half-open connections do not recover.** A connection that lost bytes in a [`Cut::HalfOpen`] stays open but
 //!   silent in that direction until both ends have closed it, even after the cut is healed.
 //!
@@ -67,6 +68,7 @@ mod link;
 mod settings;
 mod timer;
 
+pub use bucket::Bottleneck;
 pub use counters::{DirectionCounters, LinkCounters};
 pub use link::{Link, MAX_CONNECTIONS};
 pub use settings::{

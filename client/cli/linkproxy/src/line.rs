@@ -8,6 +8,7 @@
 //! direction that is permanently broken ([`Cut::HalfOpen`]) no longer has a queue: the sender's bytes are read and
 //! discarded.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
-use crate::bucket::{Bucket, piece};
+use crate::bucket::{Bottleneck, piece};
 use crate::counters::{DirectionCells, Gauge, add};
 use crate::settings::{Born, Cut, Direction, DirectionSettings, LOSS_MAX, MAX_DELAY, State};
 use crate::timer::Timer;
@@ -46,7 +47,7 @@ pub(crate) struct Line<'a> {
     pub(crate) state: watch::Receiver<State>,
     pub(crate) timer: &'a Timer,
     pub(crate) cells: &'a DirectionCells,
-    pub(crate) bucket: &'a Bucket,
+    pub(crate) bottleneck: &'a Bottleneck,
     /// How often the proxy had been set to `Cut::Reset` and to `Cut::HalfOpen` when it accepted the connection. A later `Cut::HalfOpen`
     /// is detected by comparing against these counts.
     pub(crate) born: Born,
@@ -56,6 +57,8 @@ pub(crate) struct Line<'a> {
 
 struct Item {
     due: Instant,
+    /// The bandwidth limit under which the item was read, and the time at which it is due behind the backlog of all connections.
+    turn: Option<(NonZeroU64, Instant)>,
     load: Load,
 }
 
@@ -101,7 +104,10 @@ impl Line<'_> {
             let settings = self.state.borrow().settings.direction(self.direction);
             // Jitter can make an item due before its predecessor. The queue keeps the order, so the item is then written right after
             // its predecessor.
-            let due = Instant::now() + dice.delay(settings);
+            let (now, delay) = (Instant::now(), dice.delay(settings));
+            let due = now + delay;
+            let turn = (settings.bandwidth.zip(read.as_ref().ok()))
+                .map(|(rate, length)| (rate, self.bottleneck.enqueue(rate, *length, now) + delay));
             let load = match read {
                 Ok(0) => Load::Fin,
                 Err(_) => Load::Reset,
@@ -120,7 +126,7 @@ impl Line<'_> {
                 }
             };
             let is_last = !matches!(load, Load::Bytes(..));
-            if queue.send(Item { due, load }).is_err() || is_last {
+            if queue.send(Item { due, turn, load }).is_err() || is_last {
                 return;
             }
         }
@@ -160,6 +166,9 @@ impl Line<'_> {
             // `fill` always ends with Fin or Reset, so the queue never closes without one of them.
             let due = item.as_ref().map_or_else(Instant::now, |item| item.due);
             self.timer.sleep_until(due).await;
+            if let Some((rate, turn)) = item.as_ref().and_then(|item| item.turn) {
+                self.wait_at_rate(rate, turn, &mut self.state.clone()).await;
+            }
             item.map_or(Load::Reset, |item| item.load)
         };
         let is_broken = |state: &State| state.is_broken(self.direction, &self.born);
@@ -210,15 +219,28 @@ impl Line<'_> {
             return bytes;
         };
         let granted = piece(rate).min(bytes);
-        let due = self.bucket.grant(rate, granted, Instant::now());
+        let due = self.bottleneck.writes.grant(rate, granted, Instant::now());
+        match self.wait_at_rate(rate, due, state).await {
+            true => granted,
+            false => 0,
+        }
+    }
+
+    /// Waits until `due`, and returns true. Returns false as soon as the limit differs from `rate`, or the direction is permanently broken.
+    async fn wait_at_rate(
+        &self,
+        rate: NonZeroU64,
+        due: Instant,
+        state: &mut watch::Receiver<State>,
+    ) -> bool {
         let is_other = |state: &State| {
             let settings = state.settings.direction(self.direction);
             settings.bandwidth != Some(rate) || state.is_broken(self.direction, &self.born)
         };
         tokio::select! {
             biased;
-            Ok(_) = state.wait_for(is_other) => 0,
-            () = self.timer.sleep_until(due) => granted,
+            Ok(_) = state.wait_for(is_other) => false,
+            () = self.timer.sleep_until(due) => true,
         }
     }
 

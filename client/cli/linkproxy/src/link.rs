@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::bucket::Buckets;
+use crate::bucket::Bottleneck;
 use crate::connection::{self, Context};
 use crate::counters::{Counters, Gauge, LinkCounters, add};
 use crate::settings::{Direction, DirectionSettings, LinkSettings, State};
@@ -32,6 +32,7 @@ pub struct Link {
     target: SocketAddr,
     state: watch::Sender<State>,
     counters: Arc<Counters>,
+    bottlenecks: [Arc<Bottleneck>; 2],
     acceptor: JoinHandle<()>,
 }
 
@@ -51,23 +52,41 @@ impl Link {
         target: SocketAddr,
         settings: LinkSettings,
     ) -> io::Result<Self> {
+        Self::start_through(listen, target, settings, Arc::default(), Arc::default()).await
+    }
+
+    /// Like [`Link::start`], with a bottleneck for each direction that other links may use too. Give those directions the same
+    /// bandwidth.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Link::start`].
+    pub async fn start_through(
+        listen: SocketAddr,
+        target: SocketAddr,
+        settings: LinkSettings,
+        forward: Arc<Bottleneck>,
+        backward: Arc<Bottleneck>,
+    ) -> io::Result<Self> {
         settings.check()?;
         let listener = TcpListener::bind(listen).await?;
         let local = listener.local_addr()?;
         let (state, observed) = watch::channel(State::new(settings));
         let counters = Arc::new(Counters::default());
+        let bottlenecks = [forward, backward];
         let context = Context {
             target,
             state: observed,
             counters: Arc::clone(&counters),
             timer: Timer::shared()?,
-            buckets: Buckets::default(),
+            bottlenecks: bottlenecks.clone(),
         };
         Ok(Self {
             local,
             target,
             state,
             counters,
+            bottlenecks,
             acceptor: tokio::spawn(accept(listener, Arc::new(context))),
         })
     }
@@ -84,6 +103,9 @@ impl Link {
 
     /// Changes one direction immediately, for both open and new connections.
     pub fn set(&self, direction: Direction, settings: DirectionSettings) {
+        if settings.bandwidth != self.settings().direction(direction).bandwidth {
+            self.bottlenecks[direction as usize].clear();
+        }
         self.state
             .send_modify(|state| state.set(direction, settings));
     }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use hansa_jepsen_check::nemesis::{NodeIndex, Refused, Wire};
-use hansa_linkproxy::{Cut, Direction, DirectionSettings, Link, LinkSettings};
+use hansa_linkproxy::{Bottleneck, Cut, Direction, DirectionSettings, Link, LinkSettings};
 
 use super::{Delays, WireState, state_for};
 
@@ -20,12 +21,28 @@ const PERMILLE: u64 = 1000;
 pub(super) struct Proxies(BTreeMap<(NodeIndex, NodeIndex), Link>);
 
 impl Proxies {
-    /// Starts every link on a free port.
-    pub(super) async fn start(listen: &[SocketAddr], delays: &Delays) -> Result<Proxies> {
+    /// Starts every link on a free port. All bytes from one group of nodes to another share a bottleneck.
+    pub(super) async fn start(
+        listen: &[SocketAddr],
+        delays: &Delays,
+        group_of: impl Fn(NodeIndex) -> usize,
+    ) -> Result<Proxies> {
         let mut links = BTreeMap::new();
+        let mut bottlenecks = BTreeMap::<_, Arc<Bottleneck>>::new();
+        let mut between = |a, b| {
+            bottlenecks
+                .entry((group_of(a), group_of(b)))
+                .or_default()
+                .clone()
+        };
         for (&(from, to), &delay) in delays {
             let settings = LinkSettings::symmetric(DirectionSettings::delayed(delay));
-            let link = Link::start((Ipv4Addr::LOCALHOST, 0).into(), listen[to], settings).await;
+            let (own, forward, backward) = (
+                (Ipv4Addr::LOCALHOST, 0).into(),
+                between(from, to),
+                between(to, from),
+            );
+            let link = Link::start_through(own, listen[to], settings, forward, backward).await;
             let link = link.context("cannot create a link between two nodes")?;
             links.insert((from, to), link);
         }

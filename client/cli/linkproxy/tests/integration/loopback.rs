@@ -10,11 +10,12 @@ use std::future::Future;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hansa_linkproxy::{
-    Cut, Direction, DirectionSettings, LOSS_MAX, Link, LinkCounters, LinkSettings, MAX_CONNECTIONS,
-    MIN_BUFFER,
+    Bottleneck, Cut, Direction, DirectionSettings, LOSS_MAX, Link, LinkCounters, LinkSettings,
+    MAX_CONNECTIONS, MIN_BUFFER,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -361,6 +362,30 @@ async fn a_bandwidth_limit_is_exact_and_shared_by_all_connections_in_one_directi
     let (mut client, mut target) = bench.pair().await;
     let back = cross(&mut target, &mut client, &vec![7; 10 * SIZE]).await;
     assert!(back < Duration::from_secs(5), "{back:?}");
+}
+
+#[tokio::test]
+async fn a_backlog_delays_every_link_that_shares_its_bottleneck() {
+    const SIZE: usize = 100_000;
+    let shared = Arc::<Bottleneck>::default();
+    let start = async |forward, backward| {
+        let target = TcpListener::bind(local()).await.unwrap();
+        let address = target.local_addr().unwrap();
+        let settings = LinkSettings::symmetric(limited(2 * SIZE as u64));
+        let link = Link::start_through(local(), address, settings, forward, backward);
+        let link = link.await.unwrap();
+        Bench { link, target }
+    };
+    let busy = start(shared.clone(), Arc::default()).await;
+    let reverse = start(Arc::default(), shared).await;
+    let (mut sender, _receiver) = busy.pair().await;
+    let (mut client, mut target) = reverse.pair().await;
+    let began = Instant::now();
+    soon(sender.write_all(&[7; SIZE])).await.unwrap();
+    busy.until(|it| it.forward.bytes_in == SIZE as u64).await;
+    cross(&mut target, &mut client, b"x").await;
+    let took = began.elapsed();
+    assert!(took >= Duration::from_millis(480), "{took:?}");
 }
 
 #[tokio::test]
