@@ -164,7 +164,7 @@ impl Cluster {
         spec.check()?;
         let program = spec.binary()?;
         let files = Files::new(&spec)?;
-        let (network, ports) = start_network(&spec).await?;
+        let (network, ports) = start_network(&spec, extras).await?;
         files.write(&spec, extras, &ports, &network)?;
         let dynamodb_ports = extras
             .has_dynamodb
@@ -780,7 +780,7 @@ fn subject(action: Action) -> Option<NodeIndex> {
 }
 
 /// Starts the specified network and returns it with the nodes' ports.
-async fn start_network(spec: &Spec) -> Result<(Network, Ports)> {
+async fn start_network(spec: &Spec, extras: &Extras) -> Result<(Network, Ports)> {
     let layout = spec.layout;
     let round_trip = |a, b| spec.round_trip(layout.region_of(a), layout.region_of(b));
     if spec.wires == Wires::Hosts {
@@ -788,7 +788,12 @@ async fn start_network(spec: &Spec) -> Result<(Network, Ports)> {
     }
     let ports = Ports::take(layout.nodes())?;
     let peers: Vec<_> = (0..layout.nodes()).map(|it| ports.of(it).peer).collect();
-    Ok((Network::proxies(&peers, round_trip).await?, ports))
+    let group_of = |node| match extras.has_region_bottlenecks {
+        true => layout.region_of(node),
+        false => node,
+    };
+    let network = Network::grouped_proxies(&peers, round_trip, group_of).await?;
+    Ok((network, ports))
 }
 
 /// Mounts an emulated disk on each node's data directory, if the specification enables disks.

@@ -76,6 +76,8 @@ pub(crate) struct Extras {
     pub(crate) has_dynamodb: bool,
     /// Whether each node of a region is in a zone of its own.
     pub(crate) has_zones: bool,
+    /// Whether all proxies from one region to another share their bandwidth limit. Otherwise each pair of nodes has its own.
+    pub(crate) has_region_bottlenecks: bool,
     /// The absolute path of an earlier release's `hansa`, which creates the certificates and with which all nodes start.
     pub(crate) earlier_program: Option<PathBuf>,
 }

@@ -151,6 +151,7 @@ pub(super) fn plan(options: &Options, layout: Layout, replicas: usize) -> Plan {
     ];
     plan.extras.keyspaces = Some(keyspaces.concat());
     (plan.extras.has_dynamodb, plan.extras.has_zones) = (true, true);
+    plan.extras.has_region_bottlenecks = true;
     plan.rules = [streams::plan::RULES, probes::RULES].concat();
     // The messages of a write grow with the square of the replicas.
     (plan.replicas, plan.slowdown) = (replicas, SLOWDOWN * replicas.pow(2) as u32);

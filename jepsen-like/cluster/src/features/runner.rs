@@ -45,6 +45,7 @@ const LOAD_TIME: Duration = Duration::from_secs(1);
 /// The names under which a run reports failures that belong to no workload.
 pub(super) const PROGRESS: &str = "progress";
 pub(super) const RECOVERY: &str = "recovery";
+const QUORUM: &str = "quorum";
 
 /// Clients of some features, and the checks of their results. The constructor sets them up on a [`Stage`].
 #[async_trait(?Send)]
@@ -138,14 +139,14 @@ impl Plan {
 pub(super) enum Subject {
     /// The progress of a feature.
     Feature(Feature),
-    /// The name of a workload whose check has failed, [`PROGRESS`] or [`RECOVERY`].
+    /// The name of a workload whose check has failed, [`PROGRESS`], [`RECOVERY`] or [`QUORUM`].
     Check(&'static str),
 }
 
 #[derive(Debug)]
 pub(super) struct Finding {
     pub(super) subject: Subject,
-    /// Whether this is a lack of progress during a fault, which leaves the cluster usable.
+    /// Whether this is a lack of availability during a fault, which leaves the cluster usable.
     pub(super) is_during_fault: bool,
     pub(super) evidence: String,
 }
@@ -326,7 +327,7 @@ struct Operator<'a> {
 
 impl Operator<'_> {
     async fn execute(&mut self, step: &Step, has_played: bool) -> Result<()> {
-        let (control, limit) = (self.control, self.plan.recovery_max);
+        let (control, mut limit) = (self.control, self.plan.recovery_max);
         sleep(LOAD_TIME).await;
         // Otherwise the previous step has ended with the same check.
         if !has_played {
@@ -343,6 +344,10 @@ impl Operator<'_> {
         if !self.report.has_recovered() {
             return Ok(());
         }
+        let quorum_errors = match &step.ops[..] {
+            [op] if op.fills_links() => Some(self.stage.quorum_errors().await?),
+            _ => None,
+        };
         control.set_situation(self.stage.situation(&step.ops));
         for op in &step.ops {
             self.begin(op).await.with_context(|| format!("{op:?}"))?;
@@ -353,7 +358,14 @@ impl Operator<'_> {
         let (held, stalls) = control
             .await_progress(step.hold, self.plan.stall_max, held)
             .await;
-        self.add_stalls(stalls, "during the fault", true);
+        // An overload may delay any request.
+        if !step.ops.iter().any(|it| matches!(it, Op::Overload(_))) {
+            self.add_stalls(stalls, "during the fault", true);
+        }
+        // Nothing has failed, so nothing has to be detected or rebuilt.
+        if quorum_errors.is_some() {
+            limit = self.plan.stall_max;
+        }
         for (workload, held) in self.workloads.iter().zip(held) {
             self.report
                 .add(workload.name(), held.map(|()| String::new()));
@@ -370,6 +382,9 @@ impl Operator<'_> {
         let (moved, stalls) = control.await_progress(Duration::ZERO, limit, moved).await;
         self.add_stalls(stalls, "after the fault", false);
         moved?;
+        if let Some(before) = quorum_errors {
+            self.check_quorum(&before).await?;
+        }
         let remaining = step.aftermath.saturating_sub(healed_at.elapsed());
         if !remaining.is_zero() && self.report.has_recovered() {
             let ((), stalls) = control
@@ -387,6 +402,24 @@ impl Operator<'_> {
         for workload in self.workloads {
             let summary = workload.act(self.stage, name).await?;
             self.report.add(workload.name(), Ok(summary));
+        }
+        Ok(())
+    }
+
+    /// Checks that no node has mistaken a busy link for a dead region.
+    async fn check_quorum(&mut self, errors_before: &BTreeSet<String>) -> Result<()> {
+        let (subject, errors) = (Subject::Check(QUORUM), self.stage.quorum_errors().await?);
+        let grown = Vec::from_iter(errors.difference(errors_before).map(String::as_str));
+        self.report.checked.insert(subject);
+        if !grown.is_empty() {
+            self.report.findings.push(Finding {
+                subject,
+                is_during_fault: true,
+                evidence: format!(
+                    "VIOLATED quorum: no node has failed, but these counters have grown:\n{}",
+                    grown.join("\n")
+                ),
+            });
         }
         Ok(())
     }

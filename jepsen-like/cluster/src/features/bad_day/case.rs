@@ -18,16 +18,21 @@ pub(crate) const REPLICAS: [usize; 2] = [1, 3];
 /// Progress counts only from this time after a fault, when the nodes have detected the fault.
 const HOLD: Duration = Duration::from_secs(5);
 
+/// The same time for a load that fills the links. Queues need a while to grow until heartbeats and requests time out in them.
+const FULL_LINKS_HOLD: Duration = Duration::from_secs(15);
+
 /// The error of wrong clocks. It exceeds every lease and time to live of the workloads.
 const CLOCK_ERROR_MS: i64 = 24 * 3600 * 1000;
 
 /// The time for which the test continues after a majority's clocks are corrected. The nodes' times can drift apart slowly.
 const CLOCK_AFTERMATH: Duration = Duration::from_secs(40);
 
-/// In a pair, the conditions begin in this order, because the first ones need a healthy cluster.
+/// In a pair, the conditions begin in this order, because the first ones need a healthy cluster, and a cut must replace a bandwidth limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Condition {
     Rebalancing,
+    ThinLink,
+    Overload,
     Eviction,
     HeavyNeighbor,
     RestartsInCut,
@@ -45,9 +50,16 @@ pub(crate) enum Condition {
 impl Condition {
     /// Whether both conditions can be in effect together.
     fn combines_with(self, other: Condition) -> bool {
-        use Condition::{Eviction, MajorityClocks, MinorityClocks, Rebalancing};
+        use Condition::{
+            Eviction, MajorityClocks, MinorityClocks, Overload, Rebalancing, SlowLink, ThinLink,
+        };
         let is_between = |a, b| [(a, b), (b, a)].contains(&(self, other));
+        // A wire has only one fault at a time.
+        let both_change_wires = [self, other]
+            .iter()
+            .all(|it| matches!(it, ThinLink | Overload | SlowLink));
         self != other
+            && !both_change_wires
             && !is_between(Rebalancing, Eviction)
             && !is_between(MinorityClocks, MajorityClocks)
     }
@@ -68,6 +80,8 @@ impl Condition {
             Condition::Rebalancing => vec![Op::ScaleIn],
             // The restricted keyspace would lose its majority with any other region.
             Condition::Eviction => vec![Op::Evict(EXCLUDED_REGION)],
+            Condition::ThinLink => vec![Op::ThinLinks(region)],
+            Condition::Overload => vec![Op::Overload(region)],
             Condition::HeavyNeighbor => vec![Op::Neighbor(region)],
             Condition::RestartsInCut => vec![Op::Cut(region), Op::Crash(region)],
             Condition::LostDisk => vec![Op::LoseDisk(last)],
@@ -210,7 +224,12 @@ impl Case {
 
     /// Rebalancing has a second step, which adds the removed nodes again.
     pub(super) fn steps(&self) -> Vec<Step> {
-        let mut steps = vec![Step::of(self.ops()).lasting(HOLD)];
+        let step = Step::of(self.ops());
+        let hold = match step.ops.iter().any(Op::fills_links) {
+            true => FULL_LINKS_HOLD,
+            false => HOLD,
+        };
+        let mut steps = vec![step.lasting(hold)];
         if self.has(Condition::Rebalancing) {
             let mut second = steps[0].clone();
             second.ops[0] = Op::ScaleOut;
@@ -242,7 +261,7 @@ mod tests {
     #[test]
     fn conditions_of_a_seed_can_be_replayed_by_name() {
         let all = Conditions::all(&mut Random::new(1), 100);
-        assert_eq!(all.len(), 113);
+        assert_eq!(all.len(), 115);
         assert_eq!(all, Conditions::all(&mut Random::new(1), 100));
         assert_ne!(all, Conditions::all(&mut Random::new(2), 100));
         for conditions in all {
@@ -262,6 +281,7 @@ mod tests {
             ("node-down@4", "from 1 to 3"),
             ("node-down+node-down@2", "together"),
             ("eviction+rebalancing", "together"),
+            ("thin-link+slow-link@2", "together"),
             ("eviction@1", "remove @1"),
             ("node-down+zone-down+slow-link", "one or two"),
         ] {

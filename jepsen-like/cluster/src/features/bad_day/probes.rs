@@ -98,6 +98,7 @@ pub(super) fn keyspaces() -> String {
         (Stage::NEIGHBOR_KEYSPACE, "register", STRONG_ONLY),
         (LOCKS, "register", STRONG_ONLY),
         (COMMON, "register", ""),
+        (Stage::BULK_KEYSPACE, "register", ""),
     ];
     let section = |(name, kind, more)| keyspace_text(name, kind, SHARDS, more);
     RECORDED.into_iter().chain(others).map(section).collect()

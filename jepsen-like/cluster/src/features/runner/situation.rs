@@ -50,6 +50,8 @@ impl Situation {
                 | Op::Deploy(..)
                 | Op::Crash(_)
                 | Op::SlowLinks(_)
+                | Op::ThinLinks(_)
+                | Op::Overload(_)
                 | Op::Clocks { .. }
                 | Op::Neighbor(_)
                 | Op::Replace(_)

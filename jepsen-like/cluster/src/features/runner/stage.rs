@@ -1,13 +1,15 @@
 //! The running cluster of a run, which executes the operations of its steps.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use hansa_client::{Admin, Client, Item};
+use hansa_client::{Admin, Client, Consistency, Item};
+use hansa_consistency::request::Reason;
 use hansa_jepsen_check::nemesis::{Action, Clock, Data, Disk, Layout, NodeIndex, Wire};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{interval, sleep};
 
 use super::{Op, Plan, Situation};
 use crate::cluster::{Cluster, Membership, Version};
@@ -32,6 +34,13 @@ const NEMESIS_PAUSE: Duration = Duration::from_secs(1);
 /// The added delay of a slow link in each direction. The round trip then exceeds that of a satellite link.
 const SLOW_LINK_MS: u64 = 350;
 
+/// The bandwidth of a thin link in each direction, in bytes per second: 10 Mbit/s.
+const THIN_LINK_RATE: u64 = 1_250_000;
+
+/// The size of the values that fill a thin link, and their number of keys. Overwriting the keys leaves little data for later steps.
+const FLOOD_BYTES: usize = 32 << 10;
+const FLOOD_KEYS: u64 = 512;
+
 /// The transactions that the neighbor has in flight, their rows, and the size of each value.
 const NEIGHBOR_CLIENTS: usize = 4;
 const NEIGHBOR_ROWS: usize = 100;
@@ -50,8 +59,10 @@ pub(in crate::features) struct Stage {
 }
 
 impl Stage {
-    /// The keyspace that [`Op::Neighbor`] needs.
+    /// The keyspace that [`Op::Neighbor`] and [`Op::Overload`] need.
     pub(in crate::features) const NEIGHBOR_KEYSPACE: &str = "neighbor";
+    /// The keyspace that [`Op::ThinLinks`] needs.
+    pub(in crate::features) const BULK_KEYSPACE: &str = "bulk";
 
     pub(super) async fn start(options: &Options, plan: &Plan) -> Result<Stage> {
         let mut extras = plan.extras.clone();
@@ -167,6 +178,14 @@ impl Stage {
             Op::FillDisk(node) => self.act([Action::Disk(node, Disk::Full)]).await,
             Op::Cut(region) => self.set_links(region, Wire::Blackhole).await,
             Op::SlowLinks(region) => self.set_links(region, Wire::Delay(SLOW_LINK_MS)).await,
+            Op::ThinLinks(region) => {
+                self.flood(region, Stage::BULK_KEYSPACE, Consistency::Eventual, 1.5)
+                    .await
+            }
+            Op::Overload(region) => {
+                self.flood(region, Stage::NEIGHBOR_KEYSPACE, Consistency::Strong, 3.0)
+                    .await
+            }
             Op::Clocks { region, offset_ms } => {
                 let set = |node| Action::Clock(node, Clock::Offset(offset_ms));
                 self.act(layout.nodes_of(region).map(set)).await
@@ -238,9 +257,65 @@ impl Stage {
         Ok(())
     }
 
-    async fn start_neighbor(&mut self, region: usize) -> Result<()> {
+    async fn connect_neighbor(&self, region: usize) -> Result<Client> {
         let nodes = self.layout().nodes_of(region);
-        let client = clients::connect(self.cluster(), &self.neighbor_token, region, nodes).await?;
+        Ok(clients::connect(self.cluster(), &self.neighbor_token, region, nodes).await?)
+    }
+
+    /// Makes the links between regions thin. The neighbor then writes `factor` times their bandwidth, without waiting for replies.
+    async fn flood(
+        &mut self,
+        region: usize,
+        keyspace: &'static str,
+        level: Consistency,
+        factor: f64,
+    ) -> Result<()> {
+        for it in 0..self.layout().regions {
+            self.set_links(it, Wire::Bandwidth(THIN_LINK_RATE)).await?;
+        }
+        let client = self.connect_neighbor(region).await?;
+        let put = move |number: u64| {
+            // Compression must not shrink the load.
+            let mut value = vec![0; FLOOD_BYTES];
+            rand::fill(&mut value[..]);
+            let key = format!("flood-{}", number % FLOOD_KEYS);
+            client.put(keyspace, key, value).level(level).into_future()
+        };
+        let first = put(0).await;
+        if first.as_ref().is_err_and(|it| !clients::is_expected(it)) {
+            first.context("the neighbor's write is invalid")?;
+        }
+        let gap = FLOOD_BYTES as f64 / (factor * THIN_LINK_RATE as f64);
+        self.neighbor.spawn(async move {
+            let (mut ticks, mut puts) = (interval(Duration::from_secs_f64(gap)), JoinSet::new());
+            for number in 1.. {
+                ticks.tick().await;
+                puts.spawn(put(number));
+                while puts.try_join_next().is_some() {}
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns each node's counters of requests that it has rejected for lack of a quorum. They include the errors that the SDK hides by
+    /// moving to another region.
+    pub(super) async fn quorum_errors(&self) -> Result<BTreeSet<String>> {
+        let mut counters = BTreeSet::new();
+        for node in self.members() {
+            let (name, page) = (
+                self.target.node_name(node),
+                self.admin(node).await?.metrics().await?,
+            );
+            let lines = page
+                .lines()
+                .filter(|it| it.contains(Reason::QuorumUnreachable.name()));
+            counters.extend(lines.map(|it| format!("{name}: {it}")));
+        }
+        Ok(counters)
+    }
+
+    async fn start_neighbor(&mut self, region: usize) -> Result<()> {
+        let client = self.connect_neighbor(region).await?;
         let row =
             |key: String| Item::new(Stage::NEIGHBOR_KEYSPACE, key).put(vec![b'x'; NEIGHBOR_BYTES]);
         let items =

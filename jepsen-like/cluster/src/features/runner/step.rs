@@ -35,6 +35,10 @@ pub(in crate::features) enum Op {
     Cut(usize),
     /// Delays the links between a region and the other regions.
     SlowLinks(usize),
+    /// Limits the bandwidth between all regions. Another user in this region sends more eventual writes than the links carry.
+    ThinLinks(usize),
+    /// Limits the bandwidth in the same way. Another user in this region sends three times as much in large strong writes.
+    Overload(usize),
     Clocks {
         region: usize,
         offset_ms: i64,
@@ -59,6 +63,11 @@ impl Op {
     /// Whether the operation starts a move, which its step must finish.
     pub(in crate::features) fn moves_shards(&self) -> bool {
         matches!(self, Op::ScaleIn | Op::ScaleOut | Op::Replace(_))
+    }
+
+    /// Whether the operation keeps the links between regions full, although nothing has failed.
+    pub(in crate::features) fn fills_links(&self) -> bool {
+        matches!(self, Op::ThinLinks(_) | Op::Overload(_))
     }
 }
 
