@@ -143,6 +143,10 @@ enum Part {
     ///
     /// Exits with code 1 if a performance target is missed.
     Cut(benchmarks::cut::CutArgs),
+    /// Measure small writes beside bulk transfers on links with limited bandwidth, overload, and the traffic of idle tables.
+    ///
+    /// Exits with code 1 if a performance target is missed.
+    Links(benchmarks::links::LinksArgs),
     /// Measure disk usage after writing keys and after overwriting them.
     ///
     /// Exits with code 1 if a performance target is missed.
@@ -209,6 +213,7 @@ fn bench(part: Option<Part>, args: &benchmarks::bench::BenchArgs) -> anyhow::Res
     match part {
         Some(Part::Repair(args)) => benchmarks::repair::repair(&args),
         Some(Part::Cut(args)) => benchmarks::cut::cut(&args),
+        Some(Part::Links(args)) => benchmarks::links::links(&args),
         Some(Part::Space(args)) => benchmarks::space::space(&args),
         Some(Part::Large(args)) => benchmarks::large::large(&args),
         Some(Part::Security(args)) => benchmarks::security::security(&args),

@@ -30,6 +30,7 @@
 //! - [`sweep`]: one load at several sizes.
 //! - [`gaps`]: the pause after a region fails.
 //! - [`cut`]: catch-up traffic after a partition.
+//! - `links.rs`: small writes beside bulk transfers, overload and idle traffic, on links with limited bandwidth.
 //! - [`grow`]: the cost of rebalancing.
 //! - [`space`]: disk usage.
 //! - `large.rs`: data that is larger than the cache, compared with MongoDB. It has its own servers and clients.
@@ -70,6 +71,7 @@ pub(crate) mod indexes;
 mod json_values;
 pub mod keys;
 pub(crate) mod large;
+pub(crate) mod links;
 mod load;
 mod machine;
 pub mod mix;

@@ -13,6 +13,7 @@ pub mod grow;
 pub mod idle;
 pub mod indexes;
 pub mod large;
+pub mod links;
 pub mod regional;
 pub mod repair;
 pub mod security;

@@ -500,3 +500,25 @@ fn cpu_time_is_measured_without_and_with_a_light_load() {
     assert_eq!(idle["per_second"], 0.0);
     assert!(puts["cpu_percent"].as_f64().unwrap() > 0.0, "{json}");
 }
+
+#[test]
+fn busy_links_and_idle_tables_are_measured() {
+    let json = json_of(
+        "bench links --parts import,link-overload,idle-tables --mbit 10 --time 1 --tables 2",
+        &[],
+    );
+    assert_eq!(json["failures"], serde_json::json!([]));
+    assert_eq!(json["bars"].as_array().unwrap().len(), 3 + 2 + 1);
+    // A transfer cannot beat the limit, however fast the machine is.
+    let share = json["transfers"][0]["share_percent"].as_f64().unwrap();
+    assert!(share > 0.0 && share <= 100.0, "{json}");
+    let overload = |field: &str| json["overloads"][0][field].as_f64().unwrap();
+    assert!(
+        overload("offered_per_second") > 2.0 * overload("peak_per_second"),
+        "{json}"
+    );
+    assert!(
+        json["idle_tables"]["bytes_per_second"].as_f64().unwrap() > 0.0,
+        "{json}"
+    );
+}
