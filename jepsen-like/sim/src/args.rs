@@ -35,6 +35,9 @@ pub struct SimArgs {
     /// Add change stream readers that follow every keyspace and switch between nodes.
     #[arg(long)]
     readers: bool,
+    /// Give the links a rate and a finite buffer, and enlarge the messages until they fill those links.
+    #[arg(long, conflicts_with_all = ["workload", "levels", "nemesis", "plan"])]
+    thin_links: bool,
     /// Write the history of the first failing run, or of the last run if none fails, to this file as JSON lines.
     #[arg(long)]
     history: Option<PathBuf>,
@@ -43,7 +46,7 @@ pub struct SimArgs {
     transaction_history: Option<PathBuf>,
     /// Enable this mutant, with the simulation profile that exposes it.
     #[cfg(feature = "mutants")]
-    #[arg(long)]
+    #[arg(long, conflicts_with = "thin_links")]
     mutant: Option<String>,
     #[command(flatten)]
     planned: PlannedArgs,
@@ -71,6 +74,7 @@ impl SimArgs {
             count: self.seeds.unwrap_or(default_count),
             shape: self.shape,
             readers: self.readers,
+            thin_links: self.thin_links,
             #[cfg(feature = "mutants")]
             mutant: self.mutant,
         };

@@ -38,6 +38,8 @@ pub struct Seeds {
     pub shape: Option<Shape>,
     /// Whether to add change stream readers.
     pub readers: bool,
+    /// Whether the links have a rate and a finite buffer.
+    pub thin_links: bool,
     /// The mutant to enable.
     #[cfg(feature = "mutants")]
     pub mutant: Option<String>,
@@ -73,6 +75,7 @@ const EXTRA_RUNS: &[(Option<Shape>, Option<Focus>, u64)] = &[
     (None, Some(Focus::Failover), 5),
     (None, Some(Focus::Queues), 5),
     (None, Some(Focus::Ties), 10),
+    (None, Some(Focus::Bulk), 10),
 ];
 
 /// Every shape gets at least one run per this number of seeds.
@@ -80,6 +83,9 @@ const EVERY_SHAPE: u64 = 40;
 
 /// One in this many seeds of each shape runs again with change stream readers.
 const WITH_READERS: u64 = 6;
+
+/// One in this many runs is repeated with thin links, so that about a quarter of all runs have them.
+const WITH_THIN_LINKS: u64 = 3;
 
 /// Consecutive seeds that run with the same options.
 #[derive(Clone, Debug)]
@@ -100,6 +106,9 @@ impl Series {
         }
         if self.seeds.readers {
             options += " --readers";
+        }
+        if self.seeds.thin_links {
+            options += " --thin-links";
         }
         #[cfg(feature = "mutants")]
         if let Some(mutant) = &self.seeds.mutant {
@@ -150,6 +159,15 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
             all.push(again);
         }
     }
+    if seeds.shape.is_none() && focus.is_none() && !seeds.thin_links {
+        let mut repeated = all.clone();
+        repeated.retain(|it| it.focus.is_none_or(Focus::suits_thin_links));
+        for mut again in repeated {
+            again.seeds.thin_links = true;
+            again.seeds.count /= WITH_THIN_LINKS;
+            all.push(again);
+        }
+    }
     all.retain(|it| it.seeds.count > 0);
     all
 }
@@ -176,8 +194,8 @@ pub(crate) fn sim(
     for series in &all {
         let (Seeds { first, count, .. }, series_begun) = (&series.seeds, Instant::now());
         // The minimums hold for the shapes that a focus selects.
-        let focus = series.focus.filter(|_| series.seeds.shape.is_none());
-        let mut rare = focus.and_then(rare::Totals::of);
+        let rare = rare::Totals::of(series.focus, series.seeds.thin_links);
+        let mut rare = rare.filter(|_| series.seeds.shape.is_none());
         for (run, reports) in parallel::in_parallel(*first, *count, runner(series)?) {
             if let Some(rare) = &mut rare {
                 rare.add(&reports);
@@ -185,6 +203,8 @@ pub(crate) fn sim(
             totals.add(&run);
             totals.coverage.merge(&reports.coverage);
             match (&reports.indexes, &reports.transactions) {
+                // The minimums assume links without a limit, on which more requests succeed.
+                _ if series.seeds.thin_links => {}
                 // The transactions of a run with indexes have no backups, so they cannot reach all minimums.
                 (Some(counts), _) => totals.indexes.merge(counts),
                 (None, Some(report)) if report.counts.has_unique_indexes() => {
@@ -234,8 +254,8 @@ pub(crate) fn sim(
 fn runner(
     series: &Series,
 ) -> anyhow::Result<impl Fn(u64) -> (Run, Reports) + Clone + Send + 'static> {
-    let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
-    Ok(move |seed| run_without_mutant(seed, shape, focus, readers))
+    let series = series.clone();
+    Ok(move |seed| run_without_mutant(seed, &series))
 }
 
 /// Returns a function that runs one seed of a series.
@@ -243,26 +263,22 @@ fn runner(
 fn runner(
     series: &Series,
 ) -> anyhow::Result<impl Fn(u64) -> (Run, Reports) + Clone + Send + 'static> {
-    let (shape, focus, readers) = (series.seeds.shape, series.focus, series.seeds.readers);
+    let series = series.clone();
     let candidate = match &series.seeds.mutant {
-        Some(name) => Some(mutants::named(name)?.with_focus(focus)),
+        Some(name) => Some(mutants::named(name)?.with_focus(series.focus)),
         None => None,
     };
     Ok(move |seed| match &candidate {
-        Some(candidate) => candidate.run_with_report(seed, shape),
-        None => run_without_mutant(seed, shape, focus, readers),
+        Some(candidate) => candidate.run_with_report(seed, series.seeds.shape),
+        None => run_without_mutant(seed, &series),
     })
 }
 
 /// Runs one seed without a mutant.
-fn run_without_mutant(
-    seed: u64,
-    shape: Option<Shape>,
-    focus: Option<Focus>,
-    readers: bool,
-) -> (Run, Reports) {
-    sim::run_with_upgrades(seed, shape, focus, |profile| {
-        if readers {
+fn run_without_mutant(seed: u64, series: &Series) -> (Run, Reports) {
+    sim::run_with_upgrades(seed, series.seeds.shape, series.focus, |profile| {
+        profile.thin_links |= series.seeds.thin_links;
+        if series.seeds.readers {
             profile.add_readers();
         }
     })
@@ -448,6 +464,7 @@ mod tests {
             count,
             shape: None,
             readers: false,
+            thin_links: false,
             #[cfg(feature = "mutants")]
             mutant: None,
         }
@@ -458,6 +475,8 @@ mod tests {
         let all = all_series(&seeds(120), None);
         let runs: u64 = all.iter().map(|it| it.seeds.count).sum();
         assert!(runs >= 500, "{runs}");
+        let thin = all.iter().filter(|it| it.seeds.thin_links);
+        assert!(thin.map(|it| it.seeds.count).sum::<u64>() >= runs / 6);
         let without_readers = || all.iter().filter(|it| !it.seeds.readers);
         for shape in Shape::value_variants() {
             let runs: u64 = without_readers().map(|it| it.runs_of(*shape)).sum();

@@ -24,6 +24,7 @@
 //!
 //! - [`world`]: the event loop.
 //! - [`node`], [`disk`] and [`network`]: a replica and its environment.
+//! - `sim/links.rs`: links with a rate and a finite buffer, which run flow control, and their checks.
 //! - `sim/clients.rs` and [`several`]: single-key and multi-key client operations.
 //! - `sim/sdk.rs` and `sim/options.rs`: the behavior that all clients share with the SDKs, and the options of their requests.
 //! - [`profile`], [`focus`], [`sizes`] and [`scenario`]: the parameters of a run.
@@ -31,7 +32,7 @@
 //! - `sim/outages.rs` and `sim/backup_shapes.rs`: the runs with one long fault, and the runs for backups.
 //! - `sim/sequences.rs`: the runs with a fixed sequence of faults and requests, and their checks.
 //! - `sim/ties.rs`: the runs with equal clocks, distances and arrival times.
-//! - `sim/rare.rs`: the rare cases that the runs with queues and ties must reach.
+//! - `sim/rare.rs`: the rare cases that the runs with queues, ties and thin links must reach.
 //! - [`faults`] and [`random_faults`]: executing faults, and choosing them at random.
 //!
 //! Checks in addition to the history checkers:
@@ -80,6 +81,7 @@ pub mod forgotten;
 pub mod indexes;
 pub mod invariants;
 pub mod late_writes;
+mod links;
 pub mod liveness;
 pub mod loss;
 #[cfg(feature = "mutants")]
@@ -321,6 +323,9 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
         .then(|| repair::differences::run_load(&mut world));
     setup.outage.run_probes(&mut world);
     let sequence = setup.sequence.map(|it| it.play(&mut world, seed));
+    if let Some(load) = setup.bulk {
+        load.play(&mut world, seed);
+    }
     world.run_until(world.now_us.max(load_us + 4_000_000));
     world.heal();
     progress::probes::await_recovery(&mut world);

@@ -12,7 +12,7 @@ use clap::{Parser, ValueEnum as _};
 use hansa_jepsen_check::parallel;
 use hansa_jepsen_check::random::Random;
 
-use super::{Seeds, Series, WITH_READERS, print_violations, run_without_mutant};
+use super::{Seeds, Series, WITH_READERS, WITH_THIN_LINKS, print_violations, run_without_mutant};
 use crate::part::Part;
 use crate::sim::focus::Focus;
 use crate::sim::profile::Shape;
@@ -36,10 +36,13 @@ struct Case {
     focus: Option<Focus>,
     #[arg(long)]
     readers: bool,
+    #[arg(long)]
+    thin_links: bool,
 }
 
 impl Case {
-    /// The runs of a seed: one with each focus, one with the shape that the seed selects, and one with the next shape in turn.
+    /// The runs of a seed: one with each focus, one with the shape that the seed selects, and one with the next shape in turn. Some of
+    /// them, which change with the seed, run again with thin links.
     fn all_of(seed: u64) -> Vec<Case> {
         let shapes = Shape::value_variants();
         let in_turn = shapes[(seed % shapes.len() as u64) as usize];
@@ -51,9 +54,22 @@ impl Case {
             shape,
             focus,
             readers: random.below(WITH_READERS) == 0 && focus.is_none_or(Focus::suits_readers),
+            thin_links: false,
         };
         let unfocused = [(None, None), (Some(in_turn), None)];
-        focused.chain(unfocused).map(case).collect()
+        let mut cases: Vec<Case> = focused.chain(unfocused).map(case).collect();
+        let suitable = cases
+            .iter()
+            .filter(|it| it.focus.is_none_or(Focus::suits_thin_links));
+        let suitable: Vec<Case> = suitable.copied().collect();
+        // Every seed has the same number of runs.
+        let count = suitable.len().div_ceil(WITH_THIN_LINKS as usize);
+        let first = (seed % suitable.len() as u64) as usize * count;
+        cases.extend((first..first + count).map(|at| Case {
+            thin_links: true,
+            ..suitable[at % suitable.len()]
+        }));
+        cases
     }
 
     fn series(self) -> Series {
@@ -62,6 +78,7 @@ impl Case {
             count: 1,
             shape: self.shape,
             readers: self.readers,
+            thin_links: self.thin_links,
             #[cfg(feature = "mutants")]
             mutant: None,
         };
@@ -155,7 +172,7 @@ fn run_cases(
     let begun = Instant::now();
     let outcomes = parallel::in_order(count, move |at| {
         let case = case_at(at);
-        let (run, _) = run_without_mutant(case.seed, case.shape, case.focus, case.readers);
+        let (run, _) = run_without_mutant(case.seed, &case.series());
         (case, (!run.violations.is_empty()).then_some(run))
     });
     let (mut runs, mut failures, mut reported) = (0, 0, begun);
@@ -194,7 +211,9 @@ mod tests {
         let cases: Vec<Case> = seeds.flat_map(Case::all_of).collect();
         for focus in Focus::value_variants() {
             let runs = cases.iter().filter(|it| it.focus == Some(*focus));
-            assert_eq!(runs.count(), shapes.len(), "{focus:?}");
+            let (thin, plain): (Vec<&Case>, Vec<&Case>) = runs.partition(|it| it.thin_links);
+            assert_eq!(plain.len(), shapes.len(), "{focus:?}");
+            assert_eq!(!thin.is_empty(), focus.suits_thin_links(), "{focus:?}");
         }
         for shape in shapes {
             assert!(cases.iter().any(|it| it.shape == Some(*shape)), "{shape:?}");

@@ -270,6 +270,7 @@ impl World {
             | Scheduled::Ask(node, ..)
             | Scheduled::Link(node, ..)
             | Scheduled::Switch(node) => *node,
+            Scheduled::Frame(channel) => channel.direction().1,
             Scheduled::Release(node, life, _)
             | Scheduled::Task(node, life, _)
             | Scheduled::Host(node, life, _)

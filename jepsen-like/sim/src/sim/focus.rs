@@ -12,6 +12,7 @@ use hansa_jepsen_check::random::Random;
 use super::backup_shapes;
 use super::caps;
 use super::indexes;
+use super::links::bulk::{self, Load};
 use super::outages::{self, Outage};
 use super::profile::{Profile, Shape};
 use super::reference;
@@ -69,6 +70,8 @@ pub enum Focus {
     Queues,
     /// Clocks, distances and arrival times are equal, so that tie-breaks decide, while copies of answered requests arrive.
     Ties,
+    /// Thin links carry an import, a catch-up or a shard copy beside small strong writes, or are overloaded with large strong writes.
+    Bulk,
 }
 
 /// Everything that determines a run besides its seed and its rules.
@@ -90,6 +93,8 @@ pub struct Setup {
     pub(super) outage: Outage,
     /// `None` if the run does not follow a fixed sequence.
     pub(super) sequence: Option<Sequence>,
+    /// `None` if the run does not have the focus `bulk`.
+    pub(super) bulk: Option<Load>,
     /// `None` if the run has no transactions.
     pub(super) transactions: Option<transactions::Settings>,
     /// `None` if the run has no indexes.
@@ -109,6 +114,7 @@ impl From<Profile> for Setup {
             has_copies: false,
             outage: Outage::default(),
             sequence: None,
+            bulk: None,
             transactions: None,
             indexes: None,
             upgrade: None,
@@ -213,7 +219,13 @@ impl Focus {
                     | Focus::Failover
                     | Focus::Queues
                     | Focus::Ties
+                    | Focus::Bulk
             )
+    }
+
+    /// Whether thin links add anything to the runs. Sites have no cluster, ties need equal arrival times, and `bulk` always has such links.
+    pub(crate) fn suits_thin_links(self) -> bool {
+        !matches!(self, Focus::Sites | Focus::Ties | Focus::Bulk)
     }
 
     /// Sets up the run of a seed.
@@ -246,6 +258,7 @@ impl Focus {
                     random,
                 );
             }
+            Focus::Bulk => bulk::setup(seed),
             Focus::Ties => ties::setup(profile(&ties::SHAPES)),
             // These runs have no cluster, and ignore the profile.
             Focus::Sites => profile(&[Shape::Busy]).into(),

@@ -105,6 +105,12 @@ impl Network {
         self.wire(from, to) == Wire::Blackhole
     }
 
+    /// Whether nothing crosses one direction.
+    pub(super) fn drops_all(&self, from: NodeId, to: NodeId) -> bool {
+        let wire = self.wire(from, to);
+        wire == CUT || state_for(wire, Duration::ZERO).cut != Cut::Open
+    }
+
     /// Opens all directions.
     pub fn heal(&mut self) {
         for (from, to) in self.bent() {
@@ -160,17 +166,28 @@ impl Network {
         is_dropped
     }
 
+    /// The one-way delay between two regions in this run.
+    pub(super) fn delay_us(&self, from: RegionId, to: RegionId) -> u64 {
+        match self.is_equidistant && from != to {
+            true => delay_us(RegionId(0), RegionId(1)),
+            false => delay_us(from, to),
+        }
+    }
+
+    /// The longest delay of a message that no fault affects.
+    pub(super) fn usual_delay_us_max(&self, parcel: Parcel) -> u64 {
+        let base = self.delay_us(parcel.from.1, parcel.to.1);
+        base + variation_us(base)
+    }
+
     /// When the copies of a message arrive, microseconds from now; none when it is lost.
     pub fn arrivals(&mut self, random: &mut Random, now_us: u64, parcel: Parcel) -> Vec<u64> {
         let Parcel { from, to, .. } = parcel;
         if random.chance(self.weather.loss) {
             return Vec::new();
         }
-        let base = match self.is_equidistant && from.1 != to.1 {
-            true => delay_us(RegionId(0), RegionId(1)),
-            false => delay_us(from.1, to.1),
-        };
-        let mut arrivals = vec![base + random.below(base / 20 + 100)];
+        let base = self.delay_us(from.1, to.1);
+        let mut arrivals = vec![base + random.below(variation_us(base))];
         if random.chance(self.weather.duplication) {
             arrivals.push(base + random.below(base * 2 + 1000));
         }
@@ -215,6 +232,11 @@ impl Network {
         }
         arrivals
     }
+}
+
+/// The most by which a delay varies without a fault.
+fn variation_us(delay_us: u64) -> u64 {
+    delay_us / 20 + 100
 }
 
 /// The one-way delay between two regions.

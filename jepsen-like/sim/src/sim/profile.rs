@@ -76,6 +76,8 @@ pub struct Profile {
     pub adds_keyspaces: bool,
     /// Whether readers follow the changes of every keyspace.
     pub readers: bool,
+    /// Whether the links have a rate and a finite buffer, and run flow control (`sim/links.rs`).
+    pub thin_links: bool,
     /// Syncs have no effect. Only a mutant sets this.
     pub lying_sync: bool,
     /// The sequence file is never written. Only the mutant `VoteBeforeSequence` sets this.
@@ -243,6 +245,7 @@ impl Profile {
             evicts: false,
             adds_keyspaces: false,
             readers: false,
+            thin_links: false,
             lying_sync: false,
             sequence_late: false,
             hides_pending: false,

@@ -1,4 +1,4 @@
-//! Counts the rare cases that the focuses `queues` and `ties` exist for, and requires a minimum of each.
+//! Counts the rare cases that the focuses `queues`, `ties` and `bulk` and the runs with thin links exist for, and requires a minimum of each.
 //!
 //! A change to the core or to the simulator can make a case disappear, and its checks would then pass without testing anything. The minimums
 //! are about a fifth of the usual counts, because every such change also changes the runs.
@@ -24,7 +24,7 @@ const JUDGED_RUNS: u64 = 12;
 /// The minimum number of requests with each pair of options, in runs with queues.
 const PAIRS_MIN: u64 = 3;
 
-/// A case that is counted. `QUEUE_CASES` and `TIE_CASES` describe them.
+/// A case that is counted. The lists of minimums describe them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Case {
     LongQueue,
@@ -58,6 +58,13 @@ pub(super) enum Case {
     EqualStamps,
     EqualArrivals,
     EqualValues,
+    BulkPart,
+    ValuePart,
+    UrgentLag,
+    DroppedPush,
+    ReplacedPush,
+    Overflow,
+    CopiedPage,
 }
 
 /// A case, its description, and its minimum in [`JUDGED_RUNS`] runs.
@@ -148,6 +155,19 @@ const TIE_CASES: &[Minimum] = &[
         "copies of failed writes after a change",
         4,
     ),
+];
+
+const LINK_CASES: &[Minimum] = &[
+    (Case::BulkPart, "parts of bulk messages", 4000),
+    (Case::ValuePart, "parts of large requests", 500),
+    (Case::UrgentLag, "lags of urgent messages", 2000),
+    (Case::ReplacedPush, "replies that replaced pushes", 10),
+    (Case::Overflow, "frames that overflowed a buffer", 200),
+];
+
+const BULK_CASES: &[Minimum] = &[
+    (Case::DroppedPush, "dropped pushes", 300),
+    (Case::CopiedPage, "pages of shard copies", 20),
 ];
 
 /// The number of times that each case has occurred.
@@ -310,10 +330,10 @@ impl World {
     }
 }
 
-/// The sums over the runs of one focus.
+/// The sums over the runs of one focus, or over the runs with thin links and no focus.
 #[derive(Debug)]
 pub(crate) struct Totals {
-    focus: Focus,
+    focus: Option<Focus>,
     cases: &'static [Minimum],
     runs: u64,
     counts: Counts,
@@ -321,11 +341,13 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// Returns `None` if a focus has no minimums here.
-    pub(crate) fn of(focus: Focus) -> Option<Totals> {
-        let cases = match focus {
-            Focus::Queues => QUEUE_CASES,
-            Focus::Ties => TIE_CASES,
+    /// Returns `None` if such runs have no minimums here.
+    pub(crate) fn of(focus: Option<Focus>, thin_links: bool) -> Option<Totals> {
+        let cases = match (focus, thin_links) {
+            (Some(Focus::Queues), false) => QUEUE_CASES,
+            (Some(Focus::Ties), false) => TIE_CASES,
+            (Some(Focus::Bulk), _) => BULK_CASES,
+            (None, true) => LINK_CASES,
             _ => return None,
         };
         Some(Totals {
@@ -345,6 +367,11 @@ impl Totals {
         }
     }
 
+    fn name(&self) -> String {
+        self.focus
+            .map_or("thin links".to_owned(), |it| format!("{it:?}"))
+    }
+
     /// Each case with its count and its minimum in [`JUDGED_RUNS`] runs. The rarest pair of options stands for all pairs.
     fn lines(&self) -> impl Iterator<Item = (String, u64, u64)> {
         let cases = self.cases.iter();
@@ -352,15 +379,15 @@ impl Totals {
         let pair = self
             .coverage
             .rarest_pair()
-            .filter(|_| self.focus == Focus::Queues);
+            .filter(|_| self.focus == Some(Focus::Queues));
         cases.chain(pair.map(|(name, count)| (name, count, PAIRS_MIN)))
     }
 
     /// Describes the cases that were too rare.
     pub(crate) fn shortfalls(&self) -> Vec<String> {
-        let (runs, focus) = (self.runs, self.focus);
+        let (runs, focus) = (self.runs, self.name());
         let rare = self.lines().filter(|it| it.1 < it.2 * (runs / JUDGED_RUNS));
-        rare.map(|(name, count, _)| format!("{runs} runs of {focus:?} had only {count} {name}"))
+        rare.map(|(name, count, _)| format!("{runs} runs of {focus} had only {count} {name}"))
             .collect()
     }
 }
@@ -371,7 +398,7 @@ impl fmt::Display for Totals {
             .lines()
             .map(|it| format!("{} {}", it.1, it.0))
             .collect();
-        write!(f, "rare cases of {:?}: {}", self.focus, counts.join(", "))
+        write!(f, "rare cases of {}: {}", self.name(), counts.join(", "))
     }
 }
 
@@ -381,7 +408,7 @@ mod tests {
 
     #[test]
     fn totals_report_every_missing_case_once_there_are_enough_runs() {
-        let mut totals = Totals::of(Focus::Queues).unwrap();
+        let mut totals = Totals::of(Some(Focus::Queues), false).unwrap();
         for _ in 0..JUDGED_RUNS {
             assert!(totals.shortfalls().is_empty());
             totals.add(&Reports::default());

@@ -27,7 +27,7 @@ use std::time::Duration;
 use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
-use hansa_consistency::message::{Envelope, Message, Run};
+use hansa_consistency::message::{Envelope, Message};
 use hansa_consistency::mutants::Rules;
 use hansa_consistency::request::{Applied, Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
@@ -43,6 +43,8 @@ use super::forgotten::Forgotten;
 use super::indexes::{self, Indexes};
 use super::invariants::Invariants;
 use super::late_writes::Late;
+use super::links::Links;
+use super::links::scale::{HEADER_BYTES, Scale, entry_bytes};
 use super::loss::Losses;
 use super::loss::renewals::Renewals;
 use super::network::{Network, Parcel};
@@ -114,6 +116,8 @@ pub struct World {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The network.
     pub network: Network,
+    /// `None` if the links have no rate and no flow control.
+    pub(super) links: Option<Links>,
     /// The newest topology, and the initial topology from the nodes' files.
     topology: Arc<Topology>,
     files: Arc<Topology>,
@@ -199,18 +203,6 @@ fn brief(envelope: &Envelope, to: NodeId) -> u64 {
     envelope.hlc.0 ^ envelope.store_sequence.rotate_left(40) ^ ends ^ kind
 }
 
-/// Estimates a message's size in bytes, which is dominated by its log entries.
-fn size(message: &Message) -> u64 {
-    const REST: u64 = 150;
-    let entries = |run: &Run| run.entries.iter().map(|it| it.len() as u64).sum::<u64>();
-    REST + match message {
-        Message::Append(append) => entries(&append.run),
-        Message::Entries { runs, .. } => runs.iter().map(entries).sum(),
-        Message::Relayed(envelope) => return size(&envelope.message),
-        _ => 0,
-    }
-}
-
 impl World {
     /// Creates a world whose nodes and clients are about to start.
     #[must_use]
@@ -263,6 +255,7 @@ impl World {
             next_todo: 0,
             random,
             network: Network::new(profile.weather),
+            links: profile.thin_links.then(|| Links::draw(seed)),
             nodes,
             files: topology.clone(),
             observer: Observer::new(topology.clone()),
@@ -393,6 +386,7 @@ impl World {
         };
         match todo {
             Scheduled::Arrive(node, envelope) => self.deliver(node, Event::Received(*envelope)),
+            Scheduled::Frame(channel) => self.receive_frame(channel),
             Scheduled::Release(node, life, batch) => self.release(node, life, *batch),
             Scheduled::Task(node, life, task) => self.run_task(node, life, task),
             Scheduled::Scrub(node) => self.scrub(node),
@@ -415,7 +409,7 @@ impl World {
             // A node that is down accepts no connections.
             Scheduled::Link(_, peer, true)
                 if self.nodes.get(&peer).is_none_or(|n| n.replica.is_none()) => {}
-            Scheduled::Link(node, peer, true) if !self.network.connects(node, peer) => {
+            Scheduled::Link(node, peer, true) if !self.can_connect(node, peer) => {
                 self.schedule(LINK_AGAIN_US, Scheduled::Link(node, peer, true));
             }
             Scheduled::Planned(place) => self.carry_out(place),
@@ -435,13 +429,14 @@ impl World {
             Scheduled::Configure => self.configure(),
             Scheduled::Move => self.propose_move(),
             Scheduled::MergeLate(node, life) => self.merge_late(node, life),
-            Scheduled::Link(node, peer, up) => self.deliver(
-                node,
-                match up {
+            Scheduled::Link(node, peer, up) => {
+                self.set_connection(node, peer, up);
+                let event = match up {
                     true => Event::LinkUp(peer),
                     false => Event::LinkDown(peer),
-                },
-            ),
+                };
+                self.deliver(node, event);
+            }
         }
     }
 
@@ -476,11 +471,23 @@ impl World {
         {
             return;
         }
-        let region = |id: NodeId| self.nodes.get(&id).map_or(RegionId(0), |n| n.region);
+        if self.links.is_some() {
+            self.send_on_link(from, to, envelope);
+        } else {
+            self.propagate(from, to, envelope);
+        }
+    }
+
+    pub(super) fn region_of(&self, id: NodeId) -> RegionId {
+        self.nodes.get(&id).map_or(RegionId(0), |it| it.region)
+    }
+
+    /// Applies the network's delay and faults to a message, and returns whether the message arrives.
+    pub(super) fn propagate(&mut self, from: NodeId, to: NodeId, envelope: Envelope) -> bool {
         let parcel = Parcel {
-            from: (from, region(from)),
-            to: (to, region(to)),
-            bytes: size(&envelope.message),
+            from: (from, self.region_of(from)),
+            to: (to, self.region_of(to)),
+            bytes: (HEADER_BYTES + entry_bytes(&envelope.message)) as u64,
         };
         let now = self.now_us;
         let mut arrivals = self.network.arrivals(&mut self.random, now, parcel);
@@ -489,12 +496,19 @@ impl World {
         if stragglers > 0 && !arrivals.is_empty() && self.random.chance(stragglers) {
             arrivals.push(self.random.below(STRAGGLER_US_MAX));
         }
-        for delay in arrivals {
+        // On a thin link, the message has crossed the wire already, and only a fault delays it further.
+        let crossed_us = match self.links {
+            Some(_) => self.network.usual_delay_us_max(parcel),
+            None => 0,
+        };
+        for delay in &arrivals {
+            let delay = delay.saturating_sub(crossed_us);
             self.schedule(delay, Scheduled::Arrive(to, Box::new(envelope.clone())));
         }
         if self.network.wire(from, to) == Wire::Blackhole {
             self.faults.withhold((from, to), envelope);
         }
+        !arrivals.is_empty()
     }
 
     fn mix_trace(&mut self, what: u64) {
@@ -590,6 +604,10 @@ impl World {
     /// Heals all faults and restarts all nodes that are down.
     pub fn heal(&mut self) {
         self.network.calm();
+        // The final checks send bursts of requests, and allow no time for queues.
+        if let Some(links) = &mut self.links {
+            links.scale = Scale::of_bulk(1);
+        }
         self.end_faults();
         self.end_clocks_astray();
         let down: Vec<NodeId> = self
@@ -762,6 +780,15 @@ impl World {
     #[must_use]
     pub fn sizes(&self) -> &Sizes {
         &self.sizes
+    }
+
+    /// Divides the bytes of pushes, pulls and copied pages. Call it before the run starts.
+    pub(super) fn divide_page_sizes(&mut self, divisor: usize) {
+        self.sizes.batches.pull_bytes /= divisor;
+        self.sizes.batches.push_bytes /= divisor;
+        for node in self.nodes.values_mut() {
+            node.retention.page_bytes /= divisor;
+        }
     }
 
     /// The number of shards of each keyspace that clients write to.

@@ -7,6 +7,7 @@ use hansa_consistency::task::BackgroundTask;
 use hansa_jepsen_check::nemesis::Action;
 
 use crate::sim::indexes::IndexEvent;
+use crate::sim::links::Channel;
 use crate::sim::node::Batch;
 use crate::sim::transactions::{ClientEvent, HostEvent};
 
@@ -15,6 +16,8 @@ use crate::sim::transactions::{ClientEvent, HostEvent};
 pub(crate) enum Scheduled {
     /// A message arrives.
     Arrive(NodeId, Box<Envelope>),
+    /// The oldest frame of a channel of a thin link arrives.
+    Frame(Channel),
     /// A batch is synced, so its effects may leave the node.
     Release(NodeId, u64, Box<Batch>),
     /// A node runs a background task.

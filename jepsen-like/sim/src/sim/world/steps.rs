@@ -180,6 +180,7 @@ impl World {
                 };
                 self.mix_trace(id.0 ^ said);
                 self.monitor_reply(id.0, &result);
+                self.check_quorum_error(from, &result);
                 self.rejections.answered(id.0, &result, &self.nodes);
                 self.check_outcome(id.0, &result);
                 self.schedule(CLIENT_US, Scheduled::Answer(id.0, Box::new(result)));

@@ -56,8 +56,10 @@ impl World {
     /// Stops a removed node permanently, unless it is stopped already, and starts a new node with its number.
     fn replace_holder(&mut self, id: NodeId, region: RegionId) {
         self.tell_gone(id);
-        self.todos.retain(|_, todo| {
-            !matches!(todo, Scheduled::Arrive(to, envelope) if *to == id || envelope.from == id)
+        self.todos.retain(|_, todo| match todo {
+            Scheduled::Arrive(to, envelope) => *to != id && envelope.from != id,
+            Scheduled::Frame(channel) => channel.ends.0 != id && channel.ends.1 != id,
+            _ => true,
         });
         self.moves.copies.remove(&id);
         self.moves.dialled.retain(|(_, to)| *to != id);
