@@ -162,6 +162,8 @@ fn all_series(seeds: &Seeds, focus: Option<Focus>) -> Vec<Series> {
     if seeds.shape.is_none() && focus.is_none() && !seeds.thin_links {
         let mut repeated = all.clone();
         repeated.retain(|it| it.focus.is_none_or(Focus::suits_thin_links));
+        #[cfg(feature = "mutants")]
+        repeated.retain(|it| it.seeds.mutant.is_none());
         for mut again in repeated {
             again.seeds.thin_links = true;
             again.seeds.count /= WITH_THIN_LINKS;
