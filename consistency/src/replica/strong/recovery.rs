@@ -294,7 +294,12 @@ impl Replica {
             .unsettled
             .after_cursor()
             .take(window)
-            .filter(|(row, (_, since))| now >= *since + patience && may_recover(row.shard()))
+            .filter(|(row, (ballot, since))| {
+                // The proposer's log entry may be waiting for a busy link.
+                let queued = || self.bulk_extension(ballot.origin.node, *since);
+                let due_at = *since + patience;
+                now >= due_at && now >= due_at + queued() && may_recover(row.shard())
+            })
             .map(|(row, (ballot, since))| (*since, row, *ballot))
             .collect();
         // The oldest rows go first, so that rows whose reads keep failing do not starve the others.
