@@ -59,6 +59,9 @@ pub(crate) struct LaggingShard {
     pub(crate) roster: Version,
     /// The peer's closed timestamp from before it announced the missing entries. It applies to this shard until they arrive.
     pub(crate) known: PeerClosedTimestamp,
+    /// The positions of an earlier heartbeat, with the closed timestamp that applies once they are reached. Heartbeats pass the entries on
+    /// a busy link, so a shard that is written continuously never reaches the newest positions.
+    pub(crate) checkpoint: Option<Box<LaggingShard>>,
 }
 
 /// Tracks which of this node's log positions a peer has received. A heartbeat lists the positions of the logs that have changed. It is
@@ -460,7 +463,22 @@ impl Peer {
             stated: BTreeMap::new(),
             roster: 0,
             known: before,
+            checkpoint: None,
         })
+    }
+
+    /// Gives each lagging shard a checkpoint, unless it has one. The newest heartbeat must have advanced the closed timestamp.
+    pub(crate) fn set_checkpoints(&mut self) {
+        for behind in self
+            .behind
+            .values_mut()
+            .filter(|it| it.checkpoint.is_none())
+        {
+            behind.checkpoint = Some(Box::new(LaggingShard {
+                known: self.known,
+                ..behind.clone()
+            }));
+        }
     }
 
     /// The peer's lowest closed timestamp across all shards.
@@ -474,12 +492,15 @@ impl Peer {
         let fresh_at = None;
         (self.known, self.whole) = (PeerClosedTimestamp { hlc, fresh_at }, false);
         for behind in self.behind.values_mut() {
-            behind.known = self.known;
+            (behind.known, behind.checkpoint) = (self.known, None);
         }
     }
 
     /// Lowers the peer's closed timestamp to at most `hlc` in all shards.
     pub(crate) fn cap_closed_timestamp(&mut self, hlc: Hlc) {
+        for behind in self.behind.values_mut() {
+            behind.checkpoint.take_if(|it| it.known.hlc > hlc);
+        }
         let behind = self.behind.values_mut().map(|it| &mut it.known);
         for known in behind.chain([&mut self.known]).filter(|it| it.hlc > hlc) {
             *known = PeerClosedTimestamp {

@@ -417,9 +417,13 @@ impl Replica {
             return;
         };
         for (node, peer) in &mut self.peers {
-            let behind = peer.behind.get(&shard);
-            if behind.is_some_and(|behind| held.reaches(*node, behind)) {
+            let Some(behind) = peer.behind.get_mut(&shard) else {
+                continue;
+            };
+            if held.reaches(*node, behind) {
                 peer.behind.remove(&shard);
+            } else if let Some(reached) = behind.checkpoint.take_if(|it| held.reaches(*node, it)) {
+                behind.known = reached.known;
             }
         }
         step.emit(InternalEvent::Progressed(shard));

@@ -289,6 +289,9 @@ impl Replica {
                 hlc: before.hlc.max(hlc),
                 fresh_at: before.fresh_at.max(sent_at),
             };
+            if peer.link.is_sending_bulk(step.now.monotonic) {
+                peer.set_checkpoints();
+            }
         }
         debug_assert!(
             peer.known.hlc <= before.hlc

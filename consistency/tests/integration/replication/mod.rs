@@ -7,6 +7,7 @@
 //! A *push* sends new log entries unasked, and a *pull* requests missing entries. A peer's *closed timestamp* is the time up to which this
 //! replica has all of that peer's writes. A *neighbour* is another replica in the same region.
 
+mod busy_links;
 mod costs;
 mod forwarding;
 mod indexes;
