@@ -141,7 +141,7 @@ async fn function_runs_again_after_a_touch_only_if_it_has_read_the_expiry() {
                     tx.expiry("profiles", "a").await?;
                 }
                 if is_first {
-                    client.touch("profiles", "a").ttl(HOUR).await?;
+                    client.touch("profiles", "a", HOUR).await?;
                 }
                 Ok::<_, Error>(())
             }

@@ -280,7 +280,7 @@ async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
         let mut replies = node.kv().await.pipe(call).await.unwrap().into_inner();
         next(&mut replies).await;
         let items = serde_json::json!([{"key": key, "found": true, "put": "2"}]);
-        let mut request = super::transactions::request(items);
+        let mut request = transactions::request(items);
         request.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
         let mut fails = async || {
             let body = RequestBody::Transact(request.clone());
@@ -292,7 +292,7 @@ async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
             }
         };
         assert!(fails().await);
-        super::transactions::commit(&node, serde_json::json!([{"key": key, "put": "1"}])).await;
+        transactions::commit(&node, serde_json::json!([{"key": key, "put": "1"}])).await;
         assert_eq!(fails().await, !numbers_attempts);
     }
 }
