@@ -32,7 +32,7 @@ use std::time::Duration;
 
 pub use self::class::{Class, Label};
 use self::queues::{Queued, Queues};
-pub use self::window::Window;
+use self::window::Window;
 use crate::key::KeyspaceId;
 use crate::limits::flow::{
     BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, QUEUED_MESSAGE_BYTES,

@@ -15,9 +15,8 @@ use crate::limits::flow::{
     WINDOW_BYTES_MAX, WINDOW_PERIOD_MIN, WINDOW_STEP_BYTES,
 };
 
-/// The limit on the bytes in flight on one path.
 #[derive(Debug)]
-pub struct Window {
+pub(super) struct Window {
     bytes: usize,
     least_bytes: usize,
     /// The shortest round trip, and when a sample last came close to it.
@@ -52,8 +51,7 @@ impl Period {
 }
 
 impl Window {
-    /// The window of an unmeasured path. It has a higher minimum if the path stays within a region.
-    pub fn new(is_in_region: bool) -> Window {
+    pub(super) fn new(is_in_region: bool) -> Window {
         let least_bytes = match is_in_region {
             true => REGION_WINDOW_BYTES,
             false => LEAST_WINDOW_BYTES,
@@ -71,7 +69,7 @@ impl Window {
     }
 
     /// The bytes that may be in flight now.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         match self.is_pausing {
             true => self.least_bytes / 4,
             false => self.bytes,
@@ -98,7 +96,7 @@ impl Window {
     }
 
     /// Takes the round trip of a mark that was sent with this many bytes in flight.
-    pub fn sample(&mut self, now: Duration, in_flight: usize, trip: Duration) {
+    pub(super) fn sample(&mut self, now: Duration, in_flight: usize, trip: Duration) {
         (self.base, self.newest_trip) = (self.base.min(trip), trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;

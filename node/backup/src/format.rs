@@ -399,7 +399,7 @@ impl<W: Write> ShardEncoder<W> {
 }
 
 /// A page whose checksum was verified.
-#[derive(PartialEq, Eq, Debug, Default)]
+#[derive(PartialEq, Eq, Debug)]
 pub struct StoredPage {
     /// The page's bytes.
     pub page: Vec<u8>,

@@ -107,19 +107,6 @@ pub fn shifted_back(page: &Bytes, shift_ms: u64) -> Result<ShardPage, DecodeErro
     Ok(shifted.finish())
 }
 
-/// Divides a page into its first `at` rows and the others.
-///
-/// # Errors
-/// If the page cannot be decoded.
-pub fn split(page: &Bytes, at: usize) -> Result<[ShardPage; 2], DecodeError> {
-    let (cluster, rows) = rows(page)?;
-    let mut parts = [PageBuilder::new(cluster), PageBuilder::new(cluster)];
-    for (index, (row, state)) in rows.iter().enumerate() {
-        parts[usize::from(index >= at)].put(row, state);
-    }
-    Ok(parts.map(PageBuilder::finish))
-}
-
 /// Merges pages from several replicas of one shard. The result contains each row once.
 ///
 /// # Errors

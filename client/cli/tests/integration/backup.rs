@@ -263,23 +263,6 @@ fn an_interrupted_backup_resumes_and_is_never_mixed_with_another() {
 }
 
 #[test]
-fn a_restore_that_sends_its_pages_in_parts_restores_each_row_once() {
-    let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
-    let (folder, backup) = place();
-    // Each shard exceeds the first window of a restore.
-    let row =
-        |n| json!({"keyspace": "profiles", "key": format!("k{n}"), "op": "put", "value": "eA=="});
-    let rows: Vec<String> = (0..2000).map(|n| row(n).to_string()).collect();
-    let file = folder.path().join("rows.jsonl");
-    fs::write(&file, rows.join("\n") + "\n").unwrap();
-    home.ok(&["kv", "import", file.to_str().unwrap()]);
-    let saved = home.json(&["backup", "create", &backup, "profiles"]);
-    let restored = away.json(&["backup", "restore", &backup]);
-    assert_eq!(restored["rows"], 2000, "{saved}");
-    assert_eq!(restored["read_back"]["visible"], 2000, "{restored}");
-}
-
-#[test]
 fn an_interrupted_restore_completes_when_it_is_run_again() {
     let (home, away) = (Cluster::start(HOME), Cluster::start(AWAY));
     fill(&home);

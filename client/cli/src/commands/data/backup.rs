@@ -19,7 +19,7 @@
 //! 1. `args.rs`: the subcommands and their options.
 //! 2. `files.rs`: the files in the directory. The crate `hansa-backup` defines their format and encryption.
 //! 3. `shards.rs`: processing several shards concurrently.
-//! 4. `create.rs`, `verify.rs`, `restore.rs` and `abandon.rs`: the subcommands. `pace.rs` fits a restore to the links between regions.
+//! 4. `create.rs`, `verify.rs`, `restore.rs` and `abandon.rs`: the subcommands.
 //! 5. `subjects.rs`: copying the keys of data subjects from another running cluster.
 //! 6. `indexes.rs`: saving and restoring the definitions of secondary indexes, and reporting duplicates.
 //! 7. `shift.rs`: restoring a backup whose times are in the future.
@@ -32,7 +32,6 @@ pub(crate) mod args;
 pub(crate) mod create;
 pub(crate) mod files;
 pub(crate) mod indexes;
-mod pace;
 mod records;
 mod restore;
 mod result;

@@ -8,17 +8,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hansa_backup::counts::add;
 use hansa_backup::encryption::Key;
 use hansa_backup::indexes::SavedIndex;
-use hansa_backup::page::{shifted_back, split};
+use hansa_backup::page::shifted_back;
 use hansa_backup::tables::{CATALOG, REPLACED_WITHIN};
 use hansa_client::admin::{KeyspaceInfo, RestoreCounts};
 use hansa_client::{Applied, ErrorKind};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::args::RestoreArgs;
-use super::files::{Keyspace, Manifest, Plan, Reader, Shard, StoredPage};
+use super::files::{Keyspace, Manifest, Plan, Reader, Shard};
 use super::indexes::RestoredIndexes;
-use super::pace::Pace;
 use super::records::Records;
 use super::shards::{Progress, each, merge};
 use super::shift::{self, NewestWrite, Shifts};
@@ -46,10 +45,6 @@ struct RestoreJob {
     counts: Mutex<BTreeMap<String, RestoreCounts>>,
     /// The pages that were sent, and whose outcome is not known yet.
     unanswered: AtomicU64,
-    /// By keyspace, because the regions and the policy of a keyspace determine the round trips of its merges.
-    paces: BTreeMap<String, Pace>,
-    /// The origin of the times in `paces`.
-    began: Instant,
 }
 
 impl RestoreJob {
@@ -117,7 +112,6 @@ pub(super) async fn run(
     let newest_ms = newest.as_ref().and_then(NewestWrite::time_ms);
     let shifts = shift::decide(newest, &plan, &nodes).await?;
     let is_recorded = records.begin(&nodes, &cluster).await?;
-    let pace = |it: &Keyspace| (it.name.clone(), Pace::new(cluster.regions.len() == 1));
     let work = Arc::new(RestoreJob {
         nodes,
         directory,
@@ -127,8 +121,6 @@ pub(super) async fn run(
         progress: Progress::new("restored", RESTORE, shards.len()),
         counts: Mutex::default(),
         unanswered: AtomicU64::new(0),
-        paces: plan.keyspaces.iter().map(pace).collect(),
-        began: Instant::now(),
     });
     restore_shards(&work, &shards).await?;
     // Another command may restore the other half of a table.
@@ -306,36 +298,22 @@ async fn restore(work: Arc<RestoreJob>, shard: Shard) -> Result<(), Failure> {
     };
     let mut pages = Reader::open(&work.directory, &file, work.backup).map_err(damaged)?;
     let mut failover = work.nodes.failover(&shard.keyspace)?;
-    let pace = &work.paces[&shard.keyspace];
     while let Some(page) = pages.next().map_err(damaged)? {
-        let bytes = page.page.len() as u64;
+        let (rows, bytes) = (u64::from(page.rows), page.page.len() as u64);
         let mut page = work.key.decrypt(&file, page).map_err(damaged)?;
         if let Some(shift_ms) = work.shifts.get(&shard.keyspace) {
             let shifted = shifted_back(&page.page.into(), *shift_ms);
             page = shifted.map_err(|it| damaged(it.to_string()))?.into();
         }
-        while page.rows > 0 {
-            let part = pace.begin(work.began.elapsed(), page.rows as usize, page.page.len());
-            let mut sent = std::mem::take(&mut page);
-            if part.rows < sent.rows as usize {
-                let parts = split(&sent.page.into(), part.rows);
-                [sent, page] = parts
-                    .map_err(|it| damaged(it.to_string()))?
-                    .map(StoredPage::from);
-            }
-            let rows = u64::from(sent.rows);
-            work.unanswered.fetch_add(1, Ordering::Relaxed);
-            let counts = merge(&mut failover, &shard.keyspace, sent).await;
-            work.unanswered.fetch_sub(1, Ordering::Relaxed);
-            pace.end(work.began.elapsed(), part);
-            let counts = counts?;
-            add(
-                work.counts().entry(shard.keyspace.clone()).or_default(),
-                counts,
-            );
-            work.progress.add(rows, 0);
-        }
-        work.progress.add(0, bytes);
+        work.unanswered.fetch_add(1, Ordering::Relaxed);
+        let counts = merge(&mut failover, &shard.keyspace, page).await;
+        work.unanswered.fetch_sub(1, Ordering::Relaxed);
+        let counts = counts?;
+        add(
+            work.counts().entry(shard.keyspace.clone()).or_default(),
+            counts,
+        );
+        work.progress.add(rows, bytes);
     }
     Ok(())
 }
