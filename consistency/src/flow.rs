@@ -30,13 +30,14 @@ mod window;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::class::Role;
 pub use self::class::{Class, Label};
 use self::queues::{Queued, Queues};
 use self::window::Window;
 use crate::key::KeyspaceId;
 use crate::limits::flow::{
-    BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, QUEUED_MESSAGE_BYTES,
-    URGENT_HEADROOM_BYTES,
+    BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, PASSING_FORWARDS_MAX,
+    QUEUED_MESSAGE_BYTES, URGENT_HEADROOM_BYTES,
 };
 use crate::message::Message;
 
@@ -107,6 +108,8 @@ pub struct Link<T> {
     served: [u64; 3],
     /// Whether urgent messages alone exceed the link's capacity. They then lose their precedence, so that the logs still advance.
     is_urgent_backlogged: bool,
+    /// The forwarded requests since the last one that found no large one waiting.
+    passing_forwards: usize,
     /// `None` if the peer does not acknowledge marks.
     window: Option<Window>,
     marks: VecDeque<OpenMark>,
@@ -131,6 +134,7 @@ impl<T> Default for Link<T> {
             memory: 0,
             served: [0; 3],
             is_urgent_backlogged: false,
+            passing_forwards: 0,
             window: None,
             marks: VecDeque::new(),
             sent_bytes: 0,
@@ -165,7 +169,14 @@ impl<T> Link<T> {
 
     /// Queues a message of about `bytes` bytes. Returns `false` if the message is dropped.
     pub fn push(&mut self, now: Duration, label: Label, bytes: usize, message: T) -> bool {
-        let class = label.class(bytes);
+        let mut class = label.class(bytes);
+        if label.role == Role::Forward {
+            let passes = self.values.has_queue(label.queue(Class::Value));
+            self.passing_forwards = if passes { self.passing_forwards + 1 } else { 0 };
+            if self.passing_forwards > PASSING_FORWARDS_MAX {
+                class = Class::Value;
+            }
+        }
         if self.memory + bytes + QUEUED_MESSAGE_BYTES > label.memory_limit(class) {
             self.bulk.note_dropped(label);
             return false;

@@ -52,6 +52,8 @@ pub(super) enum Role {
     /// Urgent at any size.
     Control,
     Request,
+    /// A client's request, which the receiver drops as a duplicate if too many later ones have passed it.
+    Forward,
     /// Committed entries for the receiver alone, which it can also pull.
     Push(ShardId),
     /// The reply to a pull. With `more`, the receiver still lacks entries afterward.
@@ -89,6 +91,7 @@ impl Label {
                 shard: *shard,
                 more: *more,
             },
+            Message::Forward { .. } => Role::Forward,
             Message::Snapshot(_)
             | Message::Repair(_)
             | Message::Transfer(Transfer::Page(_))
@@ -106,7 +109,7 @@ impl Label {
     pub(super) fn class(self, bytes: usize) -> Class {
         match self.role {
             Role::Control => Class::Urgent,
-            Role::Request => Class::of_request(bytes),
+            Role::Request | Role::Forward => Class::of_request(bytes),
             _ => Class::Bulk,
         }
     }
@@ -121,9 +124,12 @@ impl Label {
         }
     }
 
-    /// The number of the message's queue. All copies share one queue, so that they delay no keyspace's entries.
+    /// The number of the message's queue. All copies share one queue, so that they delay no keyspace's entries. So do all
+    /// forwarded requests, which keeps them in order.
     pub(super) fn queue(self, class: Class) -> u32 {
-        let keyspace = self.keyspace.filter(|_| self.role != Role::Copy);
+        let keyspace = self
+            .keyspace
+            .filter(|_| !matches!(self.role, Role::Copy | Role::Forward));
         keyspace.map_or(0, |it| u32::from(it.0) + 1) * Class::ALL.len() as u32 + class as u32
     }
 }
@@ -133,7 +139,7 @@ impl Role {
     pub(super) fn shard(self) -> Option<ShardId> {
         match self {
             Role::Push(shard) | Role::Entries { shard, .. } | Role::Log(shard) => Some(shard),
-            Role::Control | Role::Request | Role::Copy => None,
+            Role::Control | Role::Request | Role::Forward | Role::Copy => None,
         }
     }
 }

@@ -69,6 +69,10 @@ impl<T> Queues<T> {
         self.turns.is_empty()
     }
 
+    pub(super) fn has_queue(&self, number: u32) -> bool {
+        self.queues.contains_key(&number)
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

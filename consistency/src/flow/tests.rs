@@ -1,6 +1,5 @@
 //! Runs a link over a network with a rate, a delay and a buffer without limit, in steps of a millisecond.
 
-use super::class::Role;
 use super::*;
 use crate::key::ShardId;
 use crate::limits::flow::{LINK_QUEUE_BYTES_MAX, PUSH_QUEUE_BYTES_MAX};
@@ -198,6 +197,22 @@ fn the_reply_to_a_pull_replaces_the_pushes_of_its_shard() {
     let vectors = vec![(shard(2), Vec::new())];
     assert_eq!(reply, Message::ExchangeReply { vectors });
     assert_eq!(drain(&mut link), [1, 2, 4, 5, 6]);
+}
+
+#[test]
+fn only_a_limited_number_of_forwarded_requests_pass_a_large_one() {
+    let mut link = full();
+    for number in 0..5000 {
+        let bytes = if number == 0 { 500_000 } else { 100 };
+        assert!(link.push(
+            ms(0),
+            label(Role::Forward, number % 3),
+            bytes,
+            number.into()
+        ));
+    }
+    let position = drain(&mut link).iter().position(|it| *it == 0);
+    assert_eq!(position, Some(PASSING_FORWARDS_MAX));
 }
 
 #[test]

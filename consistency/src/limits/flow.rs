@@ -11,6 +11,9 @@ pub(crate) const URGENT_HEADROOM_BYTES: usize = 256 << 10;
 /// How many bytes of another class a link sends for each byte of bulk data, if both classes wait.
 pub(crate) const BULK_COST: u64 = 3;
 
+/// The most forwarded requests that pass a large one. The receiver can tell duplicates only among the last `SERVED_FORWARDS_MAX`.
+pub(crate) const PASSING_FORWARDS_MAX: usize = super::SERVED_FORWARDS_MAX / 4;
+
 /// The window of a new link, in bytes. It is above TCP's first window, and takes 52 ms at 10 Mbit/s.
 pub(crate) const FIRST_WINDOW_BYTES: usize = 64 << 10;
 
