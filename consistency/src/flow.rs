@@ -90,8 +90,6 @@ struct OpenMark {
     sent_bytes: u64,
     sent_at: Duration,
     in_flight: usize,
-    /// The time in which the bytes in flight were sent.
-    span: Duration,
 }
 
 /// The sending end of one connection. `T` is the caller's form of a message.
@@ -247,12 +245,10 @@ impl<T> Link<T> {
             || now >= marked_at + MARK_INTERVAL;
         self.window.as_ref().filter(|_| is_due)?;
         self.marked = (sent_bytes, now);
-        let oldest = self.marks.front().map_or(now, |it| it.sent_at);
         self.marks.push_back(OpenMark {
             sent_bytes,
             sent_at: now,
             in_flight: self.in_flight(),
-            span: now.saturating_sub(oldest),
         });
         let lags = self.lags(now);
         let lags = is_news(&mut self.has_marked_lag, lags).then_some(lags);
@@ -270,13 +266,7 @@ impl<T> Link<T> {
         } + acknowledged / 2;
         self.acknowledged_bytes = mark.sent_bytes;
         let window = self.window.as_mut()?;
-        let trip = now.saturating_sub(mark.sent_at);
-        // After a retransmission, late acknowledgements arrive together. The link has not carried their bytes faster than they were sent.
-        let in_flight = match mark.span > trip {
-            true => (mark.in_flight as u128 * trip.as_nanos() / mark.span.as_nanos()) as usize,
-            false => mark.in_flight,
-        };
-        window.sample(now, in_flight, trip);
+        window.sample(now, mark.in_flight, now.saturating_sub(mark.sent_at));
         let (window, lags) = (window.estimate(), self.lags(now));
         is_news(&mut self.has_reported_lag, lags).then_some(LinkReport::Outgoing { lags, window })
     }
