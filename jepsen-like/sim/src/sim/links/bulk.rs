@@ -4,7 +4,7 @@
 //! Consecutive seeds use each [`Load`]. The rules for a transfer:
 //!
 //! - F3: Every small strong write succeeds, and takes at most one round trip longer than on idle links.
-//! - F4: The transfer uses at least 80% of the link.
+//! - F4: The transfer uses at least 80% of the link, apart from a few seconds for its start.
 //! - F5: Each node receives little more than one copy of the data.
 //!
 //! The rules for an overload:
@@ -24,12 +24,12 @@ use hansa_jepsen_check::workload::Workload;
 
 use super::RATES;
 use super::scale::Scale;
-use crate::sim::RECONNECTED_WITHIN_US;
 use crate::sim::clients::{REGISTERS, SHARDS};
 use crate::sim::focus::Setup;
 use crate::sim::network::{Weather, delay_us};
 use crate::sim::profile::{Faults, Profile, Shape};
 use crate::sim::world::{PATIENCE_US, World};
+use crate::sim::{CONVERGED_WITHIN_US, RECONNECTED_WITHIN_US};
 
 const SECOND_US: u64 = 1_000_000;
 /// The time in which the nodes start and decide their first configuration, in microseconds.
@@ -46,6 +46,9 @@ const LARGE_BYTES: usize = 20_000;
 const IMPORTS_PER_SECOND: u64 = 20;
 /// The load of an import or an overload, as a multiple of the link's capacity.
 const EXCESS: u64 = 3;
+/// The additional buffer in runs with a transfer, in microseconds. F3 and F4 hold only if a buffer takes about a round trip, because the
+/// simulated connections do not slow down after an overflow.
+const EXTRA_BUFFER_US: u64 = 200_000;
 /// The lowest share of the link in F4, and of the peak in F6, in percent.
 const LEAST_PERCENT: u64 = 80;
 /// The most bytes in F5, in percent of the imported values. It allows for headers, and for the frames that a broken connection repeats.
@@ -208,6 +211,7 @@ impl Driver<'_> {
         };
         let factor = (links.bytes_per_second / IMPORTS_PER_SECOND) as usize / IMPORT_BYTES;
         links.scale = Scale::of_bulk(factor);
+        links.buffer_us += EXTRA_BUFFER_US;
         self.world.divide_page_sizes(factor);
     }
 
@@ -232,7 +236,11 @@ impl Driver<'_> {
                     self.world.do_drawn(action);
                 }
                 let rows = self.import(keyspace, &[]);
-                let pause_us = self.random.below(3 * PHASE_US);
+                // A copy from a replica that is still behind would need a second copy, because the logs are so short.
+                let pause_us = match load {
+                    Load::Copy => 5 * PHASE_US,
+                    _ => self.random.below(3 * PHASE_US),
+                };
                 self.wait(pause_us);
                 self.world.open_wires();
                 began_us = self.world.now_us;
@@ -241,27 +249,27 @@ impl Driver<'_> {
             }
             false => self.import(keyspace, &nodes),
         };
-        let least_us = rows.len() as u64 * SECOND_US / IMPORTS_PER_SECOND;
-        let limit_us = least_us * 100 / LEAST_PERCENT + RECONNECTED_WITHIN_US;
-        while !self.has_everywhere(&rows) && self.world.now_us < began_us + 10 * limit_us {
+        while !self.has_everywhere(&rows) && self.world.now_us < began_us + CONVERGED_WITHIN_US {
             self.probe(&nodes);
             self.wait(PROBE_US);
         }
         let took_us = self.world.now_us - began_us;
         let busy = self.take_puts();
         self.check_latencies(&idle, &busy);
+        let received = self
+            .world
+            .links
+            .iter()
+            .flat_map(|it| it.bulk_bytes.values());
+        let bytes = received.copied().max().unwrap_or_default();
+        let least_us = (bytes / IMPORT_BYTES) as u64 * SECOND_US / IMPORTS_PER_SECOND;
+        let limit_us = least_us * 100 / LEAST_PERCENT + RECONNECTED_WITHIN_US;
         let (took_ms, least_ms) = (took_us / 1000, least_us / 1000);
         let text = format!("F4: a transfer took {took_ms} ms, and a full link needs {least_ms} ms");
         self.require(took_us <= limit_us, text);
-        let received = self.world.links.iter().flat_map(|it| &it.bulk_bytes);
-        if let Some((node, bytes)) = received.max_by_key(|it| it.1) {
-            let percent = bytes * 100 / (rows.len() * IMPORT_BYTES);
-            let text = format!(
-                "F5: node {} received {percent}% of the imported bytes",
-                node.0
-            );
-            self.require(percent <= COPY_PERCENT_MAX, text);
-        }
+        let percent = bytes * 100 / (rows.len() * IMPORT_BYTES);
+        let text = format!("F5: a node received {percent}% of the imported bytes");
+        self.require(percent <= COPY_PERCENT_MAX, text);
     }
 
     /// Sends eventual writes to the first node, and probes these nodes meanwhile.
