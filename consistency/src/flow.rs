@@ -92,7 +92,8 @@ struct OpenMark {
     in_flight: usize,
 }
 
-/// The sending end of one connection. `T` is the caller's form of a message.
+/// The sending end of one connection. `T` is the caller's form of a message. Its times must be monotonic, and about
+/// the time since 1970, so that all nodes measure their links at once.
 #[derive(Debug)]
 pub struct Link<T> {
     /// The urgent messages, and the others that fitted into the window when they arrived.

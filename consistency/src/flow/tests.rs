@@ -146,6 +146,73 @@ fn bulk_data_gets_a_quarter_beside_large_requests_or_a_flood_of_small_ones() {
     }
 }
 
+/// A mark on a shared wire, or its acknowledgement.
+struct Travelling {
+    sent_us: u64,
+    arrives_us: u64,
+    sent_bytes: u64,
+    is_returning: bool,
+}
+
+/// Runs links that start a second apart and always have bulk data. The even ones share one direction of a wire, and the odd ones share the
+/// other. Returns the used part of the first direction and the 99th percentile of a round trip's time in queues, in the fifth minute.
+fn share_a_wire(links: usize, bytes_per_ms: u64) -> (f64, u64) {
+    let new = |_| (Link::<()>::default(), VecDeque::<Travelling>::new());
+    let mut links = Vec::from_iter((0..links).map(new));
+    links.iter_mut().for_each(|it| it.0.start(false));
+    let (mut busy_until_us, mut sent, mut trips_us) = ([0; 2], 0, Vec::new());
+    let delay_us = ROUND_TRIP_MS * 500;
+    for now_ms in 0..300_000 {
+        let (now_us, is_counted) = (now_ms * 1000, now_ms >= 240_000);
+        let started = links.iter_mut().take(1 + now_ms as usize / 1000);
+        for (number, (link, marks)) in started.enumerate() {
+            // Each node's clock is slightly wrong.
+            let now = ms(now_ms + 7 * number as u64);
+            for mark in marks
+                .iter_mut()
+                .filter(|it| !it.is_returning && it.arrives_us <= now_us)
+            {
+                mark.arrives_us = now_us.max(busy_until_us[1 - number % 2]) + delay_us;
+                mark.is_returning = true;
+            }
+            while let Some(mark) =
+                marks.pop_front_if(|it| it.is_returning && it.arrives_us <= now_us)
+            {
+                link.acknowledge(now, mark.sent_bytes);
+                trips_us.extend(is_counted.then_some(now_us - mark.sent_us));
+            }
+            if link.bulk.bytes() < 1 << 20 {
+                link.push(now, label(Role::Copy, 0), 1 << 20, ());
+            }
+            while let Some(piece) = link.pop(None) {
+                let busy_us = &mut busy_until_us[number % 2];
+                *busy_us = now_us.max(*busy_us) + piece.bytes as u64 * 1000 / bytes_per_ms;
+                sent += usize::from(is_counted && number % 2 == 0) * piece.bytes;
+                marks.extend(link.sent(now, piece.bytes).map(|it| Travelling {
+                    sent_us: now_us,
+                    arrives_us: *busy_us + delay_us,
+                    sent_bytes: it.sent_bytes,
+                    is_returning: false,
+                }));
+            }
+        }
+    }
+    trips_us.sort_unstable();
+    let queued_ms = trips_us[trips_us.len() * 99 / 100] / 1000 - ROUND_TRIP_MS;
+    (sent as f64 / (bytes_per_ms * 60_000) as f64, queued_ms)
+}
+
+#[test]
+fn the_queues_of_links_that_share_a_wire_do_not_grow_over_time() {
+    for (links, mbit) in [(2, 10), (2, 100), (6, 100)] {
+        let (used, queued_ms) = share_a_wire(links, (mbit * MBIT) as u64);
+        assert!(
+            used > 0.8 && queued_ms < ROUND_TRIP_MS,
+            "{links}, {mbit}: {used}, {queued_ms} ms"
+        );
+    }
+}
+
 /// A link whose window is full.
 fn full() -> Link<u64> {
     let mut link = Link::default();

@@ -7,11 +7,14 @@
 //!
 //! Two rules come from BBR (Cardwell et al. 2016). The window shrinks only if the link had a queue for a whole period, so an idle link
 //! keeps its window. And a link that is never empty pauses briefly to measure its base, because the route may have changed.
+//!
+//! All links pause at the start of the same *epoch* of the calendar. A link that paused alone would take the queues of the opposite
+//! direction and of its neighbours for a part of its base. They would then do the same, and the queues would grow with each pause.
 
 use std::time::Duration;
 
 use crate::limits::flow::{
-    BASE_LASTS, FIRST_WINDOW_BYTES, LEAST_QUEUEING, LEAST_WINDOW_BYTES, REGION_WINDOW_BYTES,
+    EPOCH_S, FIRST_WINDOW_BYTES, LEAST_QUEUEING, LEAST_WINDOW_BYTES, REGION_WINDOW_BYTES,
     WINDOW_BYTES_MAX, WINDOW_PERIOD_MIN, WINDOW_STEP_BYTES,
 };
 
@@ -19,9 +22,11 @@ use crate::limits::flow::{
 pub(super) struct Window {
     bytes: usize,
     least_bytes: usize,
-    /// The shortest round trip, and when a sample last came close to it.
     base: Duration,
-    base_at: Duration,
+    /// The number of the current epoch, and its shortest round trip.
+    epoch: (u64, Duration),
+    /// Whether the link had a queue throughout the last period.
+    had_queue: bool,
     newest_trip: Duration,
     /// Whether the link has never had a queue for a whole period. Its window then grows faster.
     is_starting: bool,
@@ -60,7 +65,8 @@ impl Window {
             bytes: FIRST_WINDOW_BYTES.max(least_bytes),
             least_bytes,
             base: Duration::MAX,
-            base_at: Duration::ZERO,
+            epoch: (0, Duration::MAX),
+            had_queue: false,
             newest_trip: Duration::ZERO,
             is_starting: true,
             is_pausing: false,
@@ -97,14 +103,14 @@ impl Window {
 
     /// Takes the round trip of a mark that was sent with this many bytes in flight.
     pub(super) fn sample(&mut self, now: Duration, in_flight: usize, trip: Duration) {
+        if now.as_secs() / EPOCH_S != self.epoch.0 {
+            self.begin_epoch(now);
+        }
         (self.base, self.newest_trip) = (self.base.min(trip), trip);
+        self.epoch.1 = self.epoch.1.min(trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;
-        let is_empty = trip <= self.base + self.queueing() / 4;
-        if is_empty {
-            self.base_at = now;
-        }
-        let carried = match is_empty && self.is_starting {
+        let carried = match self.is_starting && trip <= self.base + self.queueing() / 4 {
             true => fastest_growth,
             false => {
                 let carried = in_flight as u128 * horizon.as_micros() / trip.as_micros().max(1);
@@ -118,23 +124,37 @@ impl Window {
         period.least_in_flight = period.least_in_flight.min(in_flight);
         period.best_window = period.best_window.max(window);
         let has_measured = self.is_pausing && in_flight <= self.least_bytes / 2;
-        if has_measured || now >= period.began + (2 * horizon).max(WINDOW_PERIOD_MIN) {
+        // A pause must outlast the queue, which may be longer than the window aims at.
+        let length = 2 * if self.is_pausing {
+            horizon.max(trip)
+        } else {
+            horizon
+        };
+        if has_measured || now >= period.began + length.max(WINDOW_PERIOD_MIN) {
             self.end_period(now);
+        }
+    }
+
+    fn begin_epoch(&mut self, now: Duration) {
+        let (_, least_trip) =
+            std::mem::replace(&mut self.epoch, (now.as_secs() / EPOCH_S, Duration::MAX));
+        match self.had_queue {
+            true => (self.is_pausing, self.period) = (true, Period::new(now)),
+            false => self.base = least_trip,
         }
     }
 
     fn end_period(&mut self, now: Duration) {
         let period = std::mem::replace(&mut self.period, Period::new(now));
         if std::mem::take(&mut self.is_pausing) {
-            (self.base, self.base_at) = (period.least_trip, now);
+            (self.base, self.had_queue) = (period.least_trip, false);
             return;
         }
         // A delay with few bytes in flight is not this link's queue.
-        let had_queue = period.least_trip > self.base + self.queueing() / 2
+        self.had_queue = period.least_trip > self.base + self.queueing() / 2
             && period.least_in_flight >= self.least_bytes / 2;
-        if had_queue {
+        if self.had_queue {
             (self.bytes, self.is_starting) = (period.best_window, false);
-            self.is_pausing = now >= self.base_at + BASE_LASTS;
         }
     }
 }

@@ -27,7 +27,7 @@ pub(crate) const REGION_WINDOW_BYTES: usize = 1 << 20;
 pub(crate) const WINDOW_BYTES_MAX: usize = (4 << 20) - 2 * URGENT_HEADROOM_BYTES;
 
 /// The bytes that a window has beyond its measured need. They make links that share a bottleneck converge to equal shares.
-pub(crate) const WINDOW_STEP_BYTES: usize = 16 << 10;
+pub(crate) const WINDOW_STEP_BYTES: usize = 8 << 10;
 
 /// The least queueing in the network that a window aims at. It exceeds the usual scheduling delays of both nodes.
 pub(crate) const LEAST_QUEUEING: Duration = Duration::from_millis(20);
@@ -35,11 +35,11 @@ pub(crate) const LEAST_QUEUEING: Duration = Duration::from_millis(20);
 /// The shortest time for which a link must have a queue before its window shrinks.
 pub(crate) const WINDOW_PERIOD_MIN: Duration = Duration::from_millis(200);
 
-/// The time after which a link that was never empty measures its base again. That costs about 2% of its capacity.
-pub(crate) const BASE_LASTS: Duration = Duration::from_secs(10);
+/// The interval at which a link measures its base again, in seconds. That costs a full link about 3% of its capacity.
+pub(crate) const EPOCH_S: u64 = 10;
 
 /// The number of parts that fill a window.
-pub(crate) const PARTS_PER_WINDOW: usize = 8;
+pub(crate) const PARTS_PER_WINDOW: usize = 16;
 
 /// The largest part of a message, in bytes. It takes 5 ms at 100 Mbit/s.
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
@@ -78,8 +78,8 @@ pub(crate) const SATURATED_LAG: Duration = Duration::from_millis(100);
 pub(crate) const WRITE_OVERHEAD_BYTES: usize = 512;
 
 /// The windows that a node's strong writes of one class may fill while the links are saturated. Each value crosses several links in turn,
-/// so one window would leave them idle.
-pub(crate) const SATURATED_WRITE_WINDOWS: usize = 4;
+/// so one window would leave them idle. With four, writers in all regions missed their deadlines.
+pub(crate) const SATURATED_WRITE_WINDOWS: usize = 2;
 
 /// The same number for links that are not saturated. It limits a burst that arrives before the first report.
 pub(crate) const WRITE_WINDOWS: usize = 8;

@@ -9,7 +9,7 @@
 //! Consecutive messages of log replication share a frame (`wire/packed.rs`). No message waits for that frame to fill.
 
 use std::sync::{Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hansa_consistency::flow::{Label, Link, LinkReport, Mark, Piece};
 use hansa_consistency::message::Message;
@@ -37,27 +37,32 @@ impl Parcel {
 }
 
 /// One peer's queues.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Outbox {
     inner: Mutex<Inner>,
     changed: Notify,
-    /// The origin of the link's times.
-    created: Instant,
 }
 
-impl Default for Outbox {
-    fn default() -> Outbox {
-        Outbox {
-            inner: Mutex::default(),
-            changed: Notify::new(),
-            created: Instant::now(),
-        }
+/// A monotonic clock that starts at the time since 1970.
+#[derive(Debug)]
+struct LinkClock(Instant, Duration);
+
+impl Default for LinkClock {
+    fn default() -> LinkClock {
+        LinkClock(Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default())
+    }
+}
+
+impl LinkClock {
+    fn now(&self) -> Duration {
+        self.1 + self.0.elapsed()
     }
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     link: Link<Parcel>,
+    clock: LinkClock,
     /// The number of the stream that drains the outbox, or 0 if the outbox is closed.
     stream: u64,
     streams: u64,
@@ -95,7 +100,7 @@ impl Outbox {
     /// Opens an empty outbox for a new stream, and returns the stream's number. Older streams receive no more parcels.
     pub(super) fn open(&self) -> u64 {
         let mut inner = self.lock();
-        inner.link = Link::default();
+        (inner.link, inner.clock) = Default::default();
         inner.is_finishing = false;
         inner.streams += 1;
         inner.stream = inner.streams;
@@ -147,11 +152,9 @@ impl Outbox {
     /// Queues a parcel of about `bytes` bytes. Returns `false` if the parcel was dropped.
     pub(super) fn push(&self, label: Label, bytes: usize, parcel: Parcel) -> bool {
         let mut inner = self.lock();
-        let is_queued = inner.stream != 0
-            && !inner.is_finishing
-            && inner
-                .link
-                .push(self.created.elapsed(), label, bytes, parcel);
+        let now = inner.clock.now();
+        let is_queued =
+            inner.stream != 0 && !inner.is_finishing && inner.link.push(now, label, bytes, parcel);
         self.wake(inner);
         is_queued
     }
@@ -170,13 +173,15 @@ impl Outbox {
     /// Records a frame that a stream is about to send. Returns the mark to send with it.
     pub(super) fn sent(&self, stream: u64, bytes: usize) -> Option<Mark> {
         let mut inner = Some(self.lock()).filter(|it| it.stream == stream)?;
-        inner.link.sent(self.created.elapsed(), bytes)
+        let now = inner.clock.now();
+        inner.link.sent(now, bytes)
     }
 
     /// Handles the peer's acknowledgement of a mark. Returns the report for the driver.
     pub(super) fn acknowledge(&self, sent_bytes: u64) -> Option<LinkReport> {
         let mut inner = self.lock();
-        let report = inner.link.acknowledge(self.created.elapsed(), sent_bytes);
+        let now = inner.clock.now();
+        let report = inner.link.acknowledge(now, sent_bytes);
         self.wake(inner);
         report
     }
