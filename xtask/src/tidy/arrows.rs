@@ -205,6 +205,7 @@ pub(crate) const LAYERS: &[Layers] = &[
             &["index", "site_rows"],
             // The core's external interface.
             &["message", "request", "task"],
+            &["flow"],
             &["availability", "durability", "effect", "event"],
             &["transaction"],
             &["replica", "sites"],
