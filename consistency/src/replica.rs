@@ -199,7 +199,7 @@ enum Timer {
     Locked(JobId),
     /// The finish of a transaction has waited long enough for another operation on its row.
     Deferred(Row, JobId),
-    /// A strong write has waited for saturated links for half of its time.
+    /// A strong write has waited for saturated links for too long.
     Saturated(JobId),
     /// Searches for intents whose transactions need recovery.
     Intents,

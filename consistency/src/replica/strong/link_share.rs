@@ -2,8 +2,9 @@
 //!
 //! A link that is offered more than it carries delays every write beyond its deadline, and then carries only writes that nobody waits for.
 //! So a node limits the bytes of its batches in progress to a few windows of its links ([`crate::flow`]). A further row waits for its turn
-//! before anything is written or sent. A write that has waited for half of its time is rejected, which leaves the other half to the writes
-//! that start.
+//! before anything is written or sent. A write that has waited for half of its time is rejected, so that a burst can wait but every write
+//! that starts can finish. If rows have been waiting for longer than that, the overload is not a burst, and waiting would only add latency.
+//! A new write then waits for an eighth of its time.
 //!
 //! Small and large batches have separate shares, so that a small write does not wait for a large one. A batch that ends a transaction
 //! never waits, because rows stay locked until it is chosen.
@@ -36,6 +37,8 @@ pub(super) struct LinkShare {
     used: usize,
     /// The rows that wait to start a batch, oldest first. A row may have stopped waiting.
     waiting: VecDeque<Row>,
+    /// The time since which `waiting` has not been empty.
+    waiting_since: Duration,
 }
 
 /// A coordinator's use of the links.
@@ -68,8 +71,13 @@ impl Replica {
             self.use_links(row, bytes);
             return true;
         }
+        let (now, share) = (step.now.monotonic, self.link_share(bytes));
+        if share.waiting.is_empty() {
+            share.waiting_since = now;
+        }
+        let overloaded_for = now - share.waiting_since;
         if state == LinkUse::Idle {
-            self.link_share(bytes).waiting.push_back(row.clone());
+            share.waiting.push_back(row.clone());
             self.set_link_use(row, LinkUse::Waiting);
         }
         // The other writes of a waiting row have their timers already.
@@ -81,8 +89,13 @@ impl Replica {
             1
         };
         for id in Vec::from_iter(newest.take(count)) {
-            let now = step.now.monotonic;
-            self.set_timer(now + self.time_left(id, now) / 2, Timer::Saturated(id));
+            let half = self.time_left(id, now) / 2;
+            let patience = if overloaded_for > half {
+                half / 4
+            } else {
+                half
+            };
+            self.set_timer(now + patience, Timer::Saturated(id));
         }
         false
     }

@@ -129,6 +129,10 @@ impl Outage {
     /// Runs the world until its faults heal, if the outage has probes.
     pub(super) fn run_probes(&self, world: &mut World) {
         if let Some(from_us) = self.probes_from_us {
+            // Some probes need log entries in another region, so a backlog on thin links must be shorter than their deadline.
+            if let Some(links) = &mut world.links {
+                links.scale.shorten_bursts(5);
+            }
             let until_us = world.profile.load_us + HEALS_AFTER_US;
             probes::run(world, from_us, until_us);
         }

@@ -56,6 +56,12 @@ impl Scale {
         }
     }
 
+    /// Divides the period and its budget, which keeps the average load.
+    pub(in crate::sim) fn shorten_bursts(&mut self, divisor: usize) {
+        self.period_us /= divisor as u64;
+        self.budget /= divisor;
+    }
+
     /// The size of a message that is sent over a wire now, in bytes.
     pub(super) fn size_of(
         &mut self,
