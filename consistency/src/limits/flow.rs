@@ -77,11 +77,11 @@ pub(crate) const SATURATED_LAG: Duration = Duration::from_millis(100);
 /// The bytes that a strong write counts besides its values, for its headers and its key.
 pub(crate) const WRITE_OVERHEAD_BYTES: usize = 512;
 
-/// The windows that a node's strong writes of one class may fill while the links are saturated. Each value crosses several links in turn,
-/// so one window would leave them idle. With four, writers in all regions missed their deadlines.
-pub(crate) const SATURATED_WRITE_WINDOWS: usize = 2;
+/// The bytes that a node's strong writes of one class may always fill, even on saturated links.
+pub(crate) const SATURATED_WRITE_BYTES_MIN: usize = 64 << 10;
 
-/// The same number for links that are not saturated. It limits a burst that arrives before the first report.
+/// The windows that a node's strong writes of one class may fill on links that are not saturated. It limits a burst that arrives before
+/// the first report.
 pub(crate) const WRITE_WINDOWS: usize = 8;
 
 /// The bytes that a node's strong writes of one class may always fill on links that are not saturated.

@@ -1,7 +1,7 @@
 //! Admits strong writes to the links between nodes.
 //!
 //! A link that is offered more than it carries delays every write beyond its deadline, and then carries only writes that nobody waits for.
-//! So a node limits the bytes of its batches in progress to a few windows of its links ([`crate::flow`]). A further row waits for its turn
+//! So a node limits the bytes of its batches in progress to the window of its links ([`crate::flow`]). A further row waits for its turn
 //! before anything is written or sent. A write that has waited for half of its time is rejected, so that a burst can wait but every write
 //! that starts can finish. If rows have been waiting for longer than that, the overload is not a burst, and waiting would only add latency.
 //! A new write then waits for an eighth of its time.
@@ -15,8 +15,7 @@ use std::time::Duration;
 use crate::flow::Class;
 use crate::key::{Row, ShardId};
 use crate::limits::flow::{
-    LEAST_WINDOW_BYTES, SATURATED_WRITE_WINDOWS, WRITE_BYTES_MIN, WRITE_OVERHEAD_BYTES,
-    WRITE_WINDOWS,
+    SATURATED_WRITE_BYTES_MIN, WRITE_BYTES_MIN, WRITE_OVERHEAD_BYTES, WRITE_WINDOWS,
 };
 use crate::register::intent::IntentStep;
 use crate::request::{Command, Reason};
@@ -123,7 +122,7 @@ impl Replica {
     fn has_room(&mut self, now: Duration, shard: ShardId, bytes: usize) -> bool {
         let used = self.link_share(bytes).used;
         used == 0
-            || used + bytes <= SATURATED_WRITE_WINDOWS * LEAST_WINDOW_BYTES
+            || used + bytes <= SATURATED_WRITE_BYTES_MIN
             || used + bytes <= self.link_share_bytes(now, shard)
     }
 
@@ -142,7 +141,8 @@ impl Replica {
         };
         let saturated = links().filter(|it| it.is_saturated(now));
         match saturated.map(|it| it.window).max() {
-            Some(window) if !voters.reached(is_free) => SATURATED_WRITE_WINDOWS * window,
+            // One window is enough, because log entries and the writes of other nodes need the same links.
+            Some(window) if !voters.reached(is_free) => window,
             _ => links()
                 .map(|it| (WRITE_WINDOWS * it.window).max(WRITE_BYTES_MIN))
                 .max()

@@ -4,7 +4,7 @@ use hansa_consistency::flow::LinkReport;
 
 use super::*;
 
-const WINDOW: usize = 200_000;
+const WINDOW: usize = 400_000;
 
 /// A replica whose two peers vote.
 fn voting(shards: u16) -> Fixture {
@@ -66,7 +66,7 @@ fn large_writes_wait_for_saturated_links_in_turn_and_small_writes_pass_them() {
     report_saturation(&mut bench, 200);
     let puts: Vec<OpId> = rows[..7]
         .iter()
-        .map(|row| strong_put(&mut bench, row, WINDOW / 2))
+        .map(|row| strong_put(&mut bench, row, WINDOW / 4))
         .collect();
     strong_put(&mut bench, &rows[7], 10);
     assert_eq!(proposed(&mut bench), [&rows[..3], &rows[7..]].concat());
