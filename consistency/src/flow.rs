@@ -352,7 +352,7 @@ impl<T> Link<T> {
         Class::ALL.map(|class| {
             let must_wait = self.in_flight() + self.queued_bytes(class) > self.limit(class);
             match self.oldest(class).map(|it| now.saturating_sub(it)) {
-                Some(age) if must_wait || age > LEAST_LAG => in_network + age.max(LEAST_LAG),
+                Some(age) if must_wait => in_network + age.max(LEAST_LAG),
                 _ => in_network,
             }
         })

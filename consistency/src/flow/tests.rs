@@ -126,12 +126,12 @@ fn the_window_follows_a_change_of_the_rate_and_of_the_route() {
 }
 
 #[test]
-fn an_idle_link_reports_nothing_and_keeps_its_window() {
+fn an_idle_link_reports_nothing_and_keeps_its_window_although_its_delay_grows() {
     let mut path = Path::new(100 * MBIT);
     path.run(5000, &[COPY]);
     path.run(2000, &[]);
     let window = path.link.limit(Class::Value);
-    path.round_trip_ms += 15;
+    path.round_trip_ms += 200;
     path.run(60_000, &[]);
     assert_eq!((path.reports, path.link.limit(Class::Value)), (0, window));
 }

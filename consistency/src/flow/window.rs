@@ -27,6 +27,7 @@ pub(super) struct Window {
     epoch: (u64, Duration),
     /// Whether the link had a queue throughout the last period.
     had_queue: bool,
+    /// The round trip of the newest sample, or zero if the link was then mostly empty.
     newest_trip: Duration,
     /// Whether the link has never had a queue for a whole period. Its window then grows faster.
     is_starting: bool,
@@ -106,7 +107,9 @@ impl Window {
         if now.as_secs() / EPOCH_S != self.epoch.0 {
             self.begin_epoch(now);
         }
-        (self.base, self.newest_trip) = (self.base.min(trip), trip);
+        self.base = self.base.min(trip);
+        // On a mostly empty link, the cause of a delay is jitter or a busy CPU.
+        self.newest_trip = trip * u32::from(in_flight >= self.bytes / 2);
         self.epoch.1 = self.epoch.1.min(trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;

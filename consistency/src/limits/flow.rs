@@ -47,7 +47,7 @@ pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 /// The time after which the next frame gets a mark, however few bytes were sent.
 pub(crate) const MARK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The shortest wait in a link's queue that counts as a lag.
+/// The least lag of a message that has to wait for the window.
 pub(crate) const LEAST_LAG: Duration = Duration::from_millis(10);
 
 /// The memory that a queued message takes besides its contents, in bytes.

@@ -9,7 +9,7 @@
 //!
 //! While the node cannot keep up, new strong requests wait until running ones have finished (`window.rs`). A request is *excess* if it has
 //! waited for half of its time, and its caller's queue has not been empty for longer than its whole time. It is rejected, so that the
-//! requests that start have time to finish. A burst is not rejected, because its queue is no older than its requests.
+//! requests that start have time to finish. A burst is not rejected, because its queue is not older than its requests.
 //!
 //! Peer messages go before requests, because they finish work that has begun. They have a separate queue with its own byte limit. When it
 //! is full, the task that reads from the peer waits, which slows the sender down. Other events need no limit, because their causes bound
