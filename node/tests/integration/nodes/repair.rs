@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use hansa_consistency::port::{Family, Write};
 use hansa_node::store::{self, Engine, Options, Store};
-use hansa_proto::v1::{Level, RepairReply, RepairRequest, RepairStart};
+use hansa_proto::v1::{Level, RepairReply, RepairRequest, RepairStart, StatusRequest};
 
-use crate::nodes::support::{Client, Cluster, PATIENCE};
+use crate::nodes::support::{Client, Cluster, PATIENCE, until};
 
 /// Deletes a key's row directly from the store, bypassing the log and the peers.
 fn lose_row(store: &dyn Store, key: &str) {
@@ -87,6 +87,14 @@ async fn repair_finds_and_restores_a_lost_row() {
     let nothing = other.get("lost", Level::Eventual, &[]).await.unwrap();
     assert_eq!(nothing, None, "it was only to be compared");
 
+    // A row counts as repaired only if the node knows that it has the row's log entry, which takes a heartbeat after the restart.
+    until(async || {
+        let status = other.admin.clone().status(StatusRequest {}).await;
+        let peers = status.unwrap().into_inner().peers;
+        let is_current = peers.iter().all(|it| it.staleness_ms.is_some());
+        is_current.then_some(()).ok_or(peers)
+    })
+    .await;
     compared(&mut client, RepairStart::Mend).await;
     other.wait_for_value("lost", "2").await;
     let equal = compared(&mut other, RepairStart::Compare).await;
