@@ -13,6 +13,8 @@ const DECOY: &str = "Wk4decoyJ8v";
 #[test]
 fn restricted_data_never_appears_outside_its_home_regions() {
     let mut bank = Bank::plain("bank");
+    // A node that is cut off can list the indexes for a backup only if the cluster has a configuration.
+    bank.ok("topology apply --set keyspaces.spare.type=set @us");
     let write = |bank: &Bank, level: &str| {
         for row in [&*format!("profiles de/{CANARY}{level}"), "patients ada"] {
             bank.ok(&format!(
