@@ -224,8 +224,6 @@ pub struct Heartbeat {
     /// Whether `assigned` was too large and continues in the next heartbeat. If so, this heartbeat does not advance
     /// closed timestamps.
     pub more: bool,
-    /// Whether the sender's version of Hansa supports the field `more`.
-    pub takes_more: bool,
     /// The sender's cluster time, in milliseconds since 1970. Without it, the heartbeat is not a reading of the sender's clocks.
     pub clock_ms: Option<u64>,
     /// The agreed time, as far as the sender knows: the latest cluster time that a majority of regions has reached. It is in

@@ -206,8 +206,6 @@ pub(crate) struct Peer {
     pub(crate) echoed: u64,
     /// The positions of this node's logs that the peer has received.
     stated: StatementProgress,
-    /// Whether the peer supports partial heartbeats, which list only some of the logs.
-    pub(crate) takes_more: bool,
     /// The newest heartbeat that was sent to the peer.
     pub(crate) pinged: u64,
     pub(crate) heartbeat_at: Duration,
@@ -290,7 +288,6 @@ impl Peer {
             pings: VecDeque::new(),
             echoed: 0,
             stated: StatementProgress::default(),
-            takes_more: false,
             pinged: 0,
             heartbeat_at: Duration::ZERO,
             heartbeat_sent_at: Duration::ZERO,
@@ -635,7 +632,6 @@ impl Peer {
     pub(crate) fn reset_connection_state(&mut self) {
         self.last_ping = None;
         self.forget_echo();
-        self.takes_more = false;
         self.pings.clear();
         self.stop_pulling();
     }

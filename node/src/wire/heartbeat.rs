@@ -38,7 +38,8 @@ pub(super) fn heartbeat_to(heartbeat: Heartbeat) -> v1::PeerHeartbeat {
         renewed: heartbeat.renewed.iter().map(Encode::to_record).collect(),
         remembers: heartbeat.remembers,
         more: heartbeat.more,
-        takes_more: heartbeat.takes_more,
+        // Version 0.5.0 splits its list only for a peer that sets this.
+        takes_more: true,
         clock_ms: heartbeat.clock_ms,
         agreed_ms: heartbeat.agreed_ms,
         configuration: 0,
@@ -88,7 +89,6 @@ pub(super) fn heartbeat_from(body: v1::PeerHeartbeat) -> Read<Heartbeat> {
         renewed: body.renewed.iter().map(renewed).collect::<Read<_>>()?,
         remembers: body.remembers,
         more: body.more,
-        takes_more: body.takes_more,
         clock_ms: body.clock_ms,
         agreed_ms: body.agreed_ms,
         stage_done: body.stage_done,

@@ -766,7 +766,6 @@ fn messages() -> Vec<Message> {
         }],
         remembers: true,
         more: true,
-        takes_more: true,
         clock_ms: Some(1_700_000_000_000),
         agreed_ms: 1_699_999_999_950,
         stage_done: 3,

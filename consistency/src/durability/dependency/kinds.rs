@@ -58,7 +58,6 @@ fn heartbeat() -> Message {
         renewed: Vec::new(),
         remembers: false,
         more: false,
-        takes_more: true,
         clock_ms: None,
         agreed_ms: 0,
         stage_done: 0,

@@ -189,7 +189,6 @@ impl Replica {
         peer.lost = heartbeat.lost;
         peer.remembers = heartbeat.remembers && !is_partly_confirmed;
         (peer.stage_done, peer.store) = (heartbeat.stage_done, heartbeat.store);
-        peer.takes_more = heartbeat.takes_more;
         peer.applied.record_heartbeat(heartbeat.applied);
         if let Some(sent_at) = sent_at.filter(|_| peer.has_confirmed_logs()) {
             peer.clock_samples.record(sent_at, hlc);

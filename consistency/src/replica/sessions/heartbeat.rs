@@ -166,7 +166,6 @@ impl Replica {
             since,
             assigned,
             more: continues_at.is_some(),
-            takes_more: true,
             digest,
             votes: self.votes(),
             lost: self.is_lost(),
@@ -203,15 +202,8 @@ impl Replica {
         if self.rules.broken(Mutant::HeartbeatSinceSent) {
             from = since(peer.pinged);
         }
-        let part = self.assigned(to, from, self.retention.heartbeat_logs);
-        match (part, peer.last_ping) {
-            (part, _) if part.1.is_none() || peer.takes_more => (peer.echoed, part),
-            // It is not yet known whether the peer supports split lists. List nothing, and name a base heartbeat that
-            // the peer cannot have, so that the peer does not advance this node's closed timestamp.
-            (_, None) => (u64::MAX, StatedLogs::default()),
-            // The peer runs version 0.1.0, which does not support split lists.
-            (_, Some(_)) => (peer.echoed, self.assigned(to, from, usize::MAX)),
-        }
+        let most = self.retention.heartbeat_logs;
+        (peer.echoed, self.assigned(to, from, most))
     }
 
     /// Acknowledges the heartbeat of a node whose store is outdated because its region was *evicted*: the other regions have collected

@@ -304,7 +304,6 @@ impl Fixture {
             renewed: Vec::new(),
             remembers: false,
             more: false,
-            takes_more: true,
             clock_ms: Some(self.now.wall_ms),
             agreed_ms: 0,
             stage_done: 0,

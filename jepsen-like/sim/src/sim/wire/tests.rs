@@ -79,7 +79,6 @@ fn heartbeat() -> Heartbeat {
         renewed: Vec::new(),
         remembers: false,
         more: false,
-        takes_more: true,
         clock_ms: None,
         agreed_ms: 0,
         stage_done: 0,
