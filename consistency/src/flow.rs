@@ -37,7 +37,7 @@ use self::window::Window;
 use crate::key::KeyspaceId;
 use crate::limits::flow::{
     BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, PASSING_FORWARDS_MAX,
-    QUEUED_MESSAGE_BYTES, URGENT_HEADROOM_BYTES,
+    QUEUED_MESSAGE_BYTES, SHARED_FRAME_BYTES, URGENT_HEADROOM_BYTES,
 };
 use crate::message::Message;
 
@@ -209,9 +209,26 @@ impl<T> Link<T> {
         true
     }
 
-    /// Takes the next piece, unless nothing may be sent until the next [`Link::push`] or [`Link::acknowledge`]. With `joins`, takes only a
-    /// whole message that can join the frame which the caller is filling.
-    pub fn pop(&mut self, joins: Option<&dyn Fn(&T) -> bool>) -> Option<Piece<T>> {
+    /// Takes the contents of the next frame: one piece, or several whole messages for which `can_share` holds. Returns `None` if nothing
+    /// may be sent until the next [`Link::push`] or [`Link::acknowledge`].
+    pub fn next_frame(&mut self, can_share: fn(&T) -> bool) -> Option<Vec<Piece<T>>> {
+        let first = self.pop(None)?;
+        let is_shared = first.left == 0 && first.message.as_ref().is_some_and(can_share);
+        let most = self.part_bytes().min(SHARED_FRAME_BYTES);
+        let mut bytes = first.bytes;
+        let mut pieces = vec![first];
+        while is_shared
+            && bytes < most
+            && let Some(piece) = self.pop(Some(can_share))
+        {
+            bytes += piece.bytes;
+            pieces.push(piece);
+        }
+        Some(pieces)
+    }
+
+    /// Takes the next piece. With `joins`, takes only a whole message that can join the current frame.
+    fn pop(&mut self, joins: Option<fn(&T) -> bool>) -> Option<Piece<T>> {
         let (class, part_bytes) = (self.next_class()?, self.part_bytes());
         if let Some(joins) = joins {
             let head = match class {
@@ -273,7 +290,7 @@ impl<T> Link<T> {
     }
 
     /// The size up to which a message is sent whole. An urgent message waits for at most one such frame.
-    pub fn part_bytes(&self) -> usize {
+    fn part_bytes(&self) -> usize {
         let part = |it: &Window| (it.bytes() / PARTS_PER_WINDOW).min(PART_BYTES_MAX);
         self.window.as_ref().map_or(usize::MAX, part)
     }

@@ -138,6 +138,12 @@ impl Command {
         }
     }
 
+    /// Whether the command is a step that finishes or recovers a transaction. Rows stay locked while such a step waits.
+    pub fn ends_transaction(&self) -> bool {
+        matches!(self, Command::Intent(_, step)
+            if !matches!(step, IntentStep::Read | IntentStep::Prepare(_) | IntentStep::Claim(_)))
+    }
+
     /// Whether the command changes nothing.
     pub fn is_read(&self) -> bool {
         matches!(

@@ -368,10 +368,6 @@ pub(crate) const PACKED_ROWS_FRAMING_BYTES: usize = 64;
 /// more than a separate frame if they are larger.
 pub(crate) const PACKED_ENTRY_BYTES_MAX: usize = 4 << 10;
 
-/// The size in bytes from which a shared frame takes no further message. A peer handles no message of a frame until the whole frame has
-/// arrived, so a larger frame would add latency on a slow link.
-pub(crate) const PACKED_FRAME_BYTES: usize = 16 << 10;
-
 /// The HTTP/2 window of one stream, in bytes. It saturates a WAN link of 250 ms and 100 Mbit/s.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 

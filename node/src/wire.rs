@@ -333,11 +333,6 @@ pub(crate) fn ttl(ms: u64) -> Result<Option<Duration>, Failure> {
     Ok(ttl_from_ms(ms))
 }
 
-/// Converts a clock value to Unix milliseconds, rounded up. 0 stays 0.
-pub(crate) fn unix_ms(hlc: Hlc) -> u64 {
-    hlc.ms_rounded_up()
-}
-
 /// Checks an etag that a client passes back.
 pub(crate) fn etag(bytes: Bytes) -> Result<Bytes, Failure> {
     if bytes.len() > ETAG_BYTES_MAX {

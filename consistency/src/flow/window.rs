@@ -109,7 +109,10 @@ impl Window {
         }
         self.base = self.base.min(trip);
         // On a mostly empty link, the cause of a delay is jitter or a busy CPU.
-        self.newest_trip = trip * u32::from(in_flight >= self.bytes / 2);
+        self.newest_trip = match in_flight >= self.bytes / 2 {
+            true => trip,
+            false => Duration::ZERO,
+        };
         self.epoch.1 = self.epoch.1.min(trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;

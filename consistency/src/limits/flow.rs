@@ -44,6 +44,10 @@ pub(crate) const PARTS_PER_WINDOW: usize = 16;
 /// The largest part of a message, in bytes. It takes 5 ms at 100 Mbit/s.
 pub(crate) const PART_BYTES_MAX: usize = 64 << 10;
 
+/// The size in bytes from which a shared frame takes no further message. A peer handles no message of a frame until the whole frame has
+/// arrived, so a larger frame would add latency on a slow link.
+pub(crate) const SHARED_FRAME_BYTES: usize = 16 << 10;
+
 /// The time after which the next frame gets a mark, however few bytes were sent.
 pub(crate) const MARK_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -28,7 +28,6 @@ use hansa_consistency::key::OpId;
 use hansa_consistency::message::Envelope;
 use hansa_consistency::register::Expect;
 use hansa_consistency::request::{Applied, Command, Level, Reason, Refusal, Request};
-use hansa_consistency::transaction::IntentStep;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::barriers::BarrierQuery;
@@ -128,17 +127,6 @@ pub(super) enum MailboxError {
     Full,
     /// The driver has ended, or is about to.
     Closed,
-}
-
-/// Whether a command is a step that finishes or recovers a transaction.
-fn is_finishing(command: &Command) -> bool {
-    let Command::Intent(_, step) = command else {
-        return false;
-    };
-    !matches!(
-        step,
-        IntentStep::Read | IntentStep::Prepare(_) | IntentStep::Claim(_)
-    )
 }
 
 /// The approximate memory that a waiting request uses, in bytes.
@@ -314,7 +302,7 @@ impl Inner {
 
     fn enqueue(&mut self, caller: Caller, queued: Queued) {
         let is_pacing = self.window.is_limited() || !self.paced.turns.is_empty();
-        let queues = if is_finishing(&queued.request.command) {
+        let queues = if queued.request.command.ends_transaction() {
             &mut self.finishing
         } else if is_pacing && queued.needs_window() {
             &mut self.paced
@@ -343,7 +331,7 @@ impl Inner {
         let mut order = order.into_iter().flatten();
         let (caller, mut queued) =
             order.find_map(|it| it.pop(now, self.worked, &mut self.shares, rejected))?;
-        if !is_finishing(&queued.request.command) {
+        if !queued.request.command.ends_transaction() {
             self.is_paced_first = !self.is_paced_first;
         }
         if queued.needs_window() {
@@ -650,7 +638,7 @@ mod tests {
     use hansa_consistency::clock::Hlc;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, Row};
     use hansa_consistency::message::Message;
-    use hansa_consistency::transaction::TransactionId;
+    use hansa_consistency::transaction::{IntentStep, TransactionId};
 
     use super::*;
     use crate::limits::{STRONG_WINDOW_INTERVAL, STRONG_WINDOW_MIN};

@@ -17,7 +17,6 @@ use hansa_proto::v1::peer_frame::Body;
 use tokio::sync::Notify;
 
 use super::request_ids::QueuedRequestIds;
-use crate::limits::PACKED_FRAME_BYTES;
 use crate::lock::lock;
 
 /// A queued message.
@@ -70,25 +69,6 @@ struct Inner {
     is_finishing: bool,
     /// Whether the stream has found nothing to send, and waits for a notification.
     is_waiting: bool,
-}
-
-impl Inner {
-    /// The contents of the next frame: one piece, or several whole messages that can share a frame.
-    fn pop(&mut self) -> Option<Vec<Piece<Parcel>>> {
-        let first = self.link.pop(None)?;
-        let is_shared = first.left == 0 && first.message.as_ref().is_some_and(Parcel::is_packed);
-        let most = self.link.part_bytes().min(PACKED_FRAME_BYTES);
-        let mut bytes = first.bytes;
-        let mut pieces = vec![first];
-        while is_shared
-            && bytes < most
-            && let Some(piece) = self.link.pop(Some(&Parcel::is_packed))
-        {
-            bytes += piece.bytes;
-            pieces.push(piece);
-        }
-        Some(pieces)
-    }
 }
 
 impl Outbox {
@@ -204,7 +184,7 @@ impl Outbox {
                 if inner.stream != stream {
                     return None;
                 }
-                if let Some(pieces) = inner.pop() {
+                if let Some(pieces) = inner.link.next_frame(Parcel::is_packed) {
                     return Some(pieces);
                 }
                 if inner.is_finishing && inner.link.is_empty() {

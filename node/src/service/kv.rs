@@ -499,7 +499,7 @@ fn read(answer: Answer) -> Result<(Found, bytes::Bytes, u64), Failure> {
             found,
             etag,
             expires_at,
-        } => Ok((found, etag, wire::unix_ms(expires_at))),
+        } => Ok((found, etag, expires_at.ms_rounded_up())),
         _ => Err(Failure::internal(
             "internal error: a read returned an unexpected kind of reply",
         )),

@@ -17,8 +17,7 @@ use crate::key::{Row, ShardId};
 use crate::limits::flow::{
     SATURATED_WRITE_BYTES_MIN, WRITE_BYTES_MIN, WRITE_OVERHEAD_BYTES, WRITE_WINDOWS,
 };
-use crate::register::intent::IntentStep;
-use crate::request::{Command, Reason};
+use crate::request::Reason;
 
 use crate::replica::internal_events::InternalEvent;
 use crate::replica::pending::JobId;
@@ -113,7 +112,7 @@ impl Replica {
                 bytes += payload(&job.request.command);
                 count += 1;
             }
-            may_wait &= !ends_transaction(&job.request.command);
+            may_wait &= !job.request.command.ends_transaction();
         }
         (bytes + WRITE_OVERHEAD_BYTES, may_wait && count > 0)
     }
@@ -217,9 +216,4 @@ impl Replica {
             self.wake_waiting_rows(step);
         }
     }
-}
-
-fn ends_transaction(command: &Command) -> bool {
-    matches!(command, Command::Intent(_, step)
-        if !matches!(step, IntentStep::Read | IntentStep::Prepare(_) | IntentStep::Claim(_)))
 }

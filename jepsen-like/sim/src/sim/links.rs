@@ -46,9 +46,8 @@ const RETRANSMIT_US: u64 = 200_000;
 const KEEP_ALIVE_US: u64 = 4_000_000;
 /// The size of an acknowledgement, in bytes.
 const ACKNOWLEDGEMENT_BYTES: usize = 64;
-/// The largest message that shares a frame, and the size at which a shared frame is full, in bytes. A real node has the same limits.
+/// The largest message that shares a frame, in bytes. A real node has the same limit.
 const PACKED_BYTES_MAX: usize = 4 << 10;
-const PACKED_FRAME_BYTES: usize = 16 << 10;
 
 /// The connections and wires of a run.
 #[derive(Debug)]
@@ -144,19 +143,9 @@ impl Links {
 impl Connection {
     /// Takes the next frame and its size: one piece, or several whole messages that can share a frame.
     fn next_frame(&mut self, now: Duration) -> Option<(Frame, usize)> {
-        let is_packed = |it: &Parcel| it.is_packed;
-        let first = self.link.pop(None)?;
-        let is_shared = first.left == 0 && first.message.as_ref().is_some_and(is_packed);
-        let most = self.link.part_bytes().min(PACKED_FRAME_BYTES);
-        let mut bytes = first.bytes;
-        let mut pieces = vec![dequeued(first)];
-        while is_shared
-            && bytes < most
-            && let Some(piece) = self.link.pop(Some(&is_packed))
-        {
-            bytes += piece.bytes;
-            pieces.push(dequeued(piece));
-        }
+        let pieces = self.link.next_frame(|it| it.is_packed)?;
+        let bytes = pieces.iter().map(|it| it.bytes).sum();
+        let pieces = pieces.into_iter().map(dequeued).collect();
         Some((Frame::Data(pieces, self.link.sent(now, bytes)), bytes))
     }
 

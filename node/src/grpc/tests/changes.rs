@@ -164,7 +164,7 @@ async fn read_expirations(node: &Running, mut cursor: String) -> (Vec<usize>, (S
         assert!(!page.changes.is_empty(), "an expiration is missing");
         // A put whose value has expired before it is delivered also has the kind `End`, but keeps the time of the write.
         for change in &page.changes {
-            let is_at_expiry = crate::wire::unix_ms(Hlc(change.hlc)) == change.expires_at_ms;
+            let is_at_expiry = Hlc(change.hlc).ms_rounded_up() == change.expires_at_ms;
             if change.kind() == v1::ChangeKind::End && is_at_expiry {
                 let digits = std::str::from_utf8(&change.key[..8]).unwrap();
                 expired.push(digits.trim_end().parse::<usize>().unwrap());

@@ -29,7 +29,7 @@ use crate::limits::{MEMORY_WAIT_MAX, READ_CHARGE_BYTES_MAX};
 use crate::service::Service;
 use crate::service::sites::messages::Convert as _;
 use crate::service::sites::{COUNTERS_MAX, ROWS_AT_ONCE, keyed};
-use crate::wire::{self, Target};
+use crate::wire::Target;
 
 /// The time limit for reading a page, after the wait for its first change.
 const READ_WITHIN: Duration = Duration::from_secs(10);
@@ -56,7 +56,7 @@ fn copy_of(change: &RowChange, previous: Option<&RowChange>) -> Result<v1::SiteR
             })),
             Found::Nothing | Found::Siblings(_) => None,
         },
-        expires_at_ms: wire::unix_ms(change.expires_at),
+        expires_at_ms: change.expires_at.ms_rounded_up(),
         joins_previous: change.kind != Kind::Row
             && change.logged < Hlc(u64::MAX)
             && previous.is_some_and(is_same_entry),
@@ -222,7 +222,7 @@ impl Service {
             };
             Ok::<_, Failure>(Some(v1::SiteRow {
                 content: Some(content.convert()),
-                expires_at_ms: wire::unix_ms(expires_at),
+                expires_at_ms: expires_at.ms_rounded_up(),
                 ..it
             }))
         });

@@ -466,7 +466,7 @@ fn scanned(map: bool, row: ScannedRow) -> Result<v1::ScanRow, Failure> {
         field: field.map(wire::field_to_wire),
         content: wire::content!(scan_row, row.found),
         etag: row.etag,
-        expires_at_ms: wire::unix_ms(row.expires_at),
+        expires_at_ms: row.expires_at.ms_rounded_up(),
         withheld: false,
     })
 }

@@ -1,5 +1,6 @@
 //! The handler of `Kv.Touch`, which extends the expiry of a register.
 
+use hansa_consistency::clock::Hlc;
 use hansa_consistency::request::Command;
 use hansa_proto::v1;
 
@@ -31,7 +32,7 @@ impl Service {
         Ok(v1::TouchReply {
             header: Some(self.header_at(wire::reached(reply.level, None), &reply)),
             found: expiry.is_some(),
-            expires_at_ms: expiry.map_or(0, wire::unix_ms),
+            expires_at_ms: expiry.map_or(0, Hlc::ms_rounded_up),
         })
     }
 }

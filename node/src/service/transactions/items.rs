@@ -113,7 +113,7 @@ pub(super) fn row_to_wire(row: Observed) -> v1::BatchRow {
         content: row.value.map(Content::Value),
         fence: fence_of(&row.etag).filter(|_| found).unwrap_or(0),
         etag: row.etag,
-        expires_at_ms: wire::unix_ms(row.expires_at),
+        expires_at_ms: row.expires_at.ms_rounded_up(),
     }
 }
 

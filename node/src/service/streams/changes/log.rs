@@ -21,7 +21,6 @@ use crate::access::Principal;
 use crate::failure::Failure;
 use crate::service::Service;
 use crate::service::kv::TransportTimeout;
-use crate::wire::unix_ms;
 
 /// The request for the change stream that serves a call.
 fn stream_request(request: v1::ReadLogRequest) -> v1::ChangesRequest {
@@ -130,7 +129,7 @@ impl Service {
         let lost = page.lost.iter().map(|(region, gap)| v1::LostWrites {
             region: names.region_name(*region).to_owned(),
             from_ms: gap.from.ms(),
-            to_ms: unix_ms(gap.to),
+            to_ms: gap.to.ms_rounded_up(),
         });
         Ok(v1::ReadLogReply {
             changes: (!changes.is_empty())

@@ -207,7 +207,7 @@ impl Service {
         let lost = page.lost.iter().map(|(region, gap)| v1::Lost {
             region: names.region_name(*region).to_owned(),
             from_ms: gap.from.ms(),
-            to_ms: wire::unix_ms(gap.to),
+            to_ms: gap.to.ms_rounded_up(),
         });
         let reply = v1::ChangesReply {
             header: Some(self.own_header(level, &page.seen, staleness)),
@@ -357,7 +357,7 @@ fn change(reply_options: &ReplyOptions, told: RowChange) -> Result<v1::Change, F
         content,
         etag: told.etag,
         current: told.current,
-        expires_at_ms: wire::unix_ms(told.expires_at),
+        expires_at_ms: told.expires_at.ms_rounded_up(),
         hlc: told.hlc.0,
         region: String::new(),
         withheld: false,
