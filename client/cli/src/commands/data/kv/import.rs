@@ -73,7 +73,7 @@ const AHEAD: usize = 64;
 /// No further line is read while the unfinished writes have this many bytes.
 const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 
-/// The import fails if its writes get `OVERLOADED` for this long, and none is applied meanwhile.
+/// The import fails if its writes find the cluster overloaded for this long, and none is applied meanwhile.
 const OVERLOAD_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The writes in flight, and the outcomes of the finished writes.
@@ -87,7 +87,7 @@ struct Import<'a> {
     requests: HashMap<Id, (Request, Option<Instant>)>,
     unfinished_bytes: usize,
     applied: u64,
-    /// The time of the first `OVERLOADED` since a line was last applied.
+    /// The time of the first overload since a line was last applied.
     overloaded_since: Option<Instant>,
     /// The number of lines that were skipped because their `expires_at_ms` has passed or is about to pass.
     expired: u64,

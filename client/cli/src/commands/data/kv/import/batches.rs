@@ -53,7 +53,7 @@ struct KeyspaceQueue {
     batches_in_flight: usize,
     /// The current limit on the lines of a batch.
     batch_lines: usize,
-    /// The current limit on the bytes of a batch with more than [`LINES_MIN`] lines.
+    /// The current limit on the bytes of a batch.
     batch_bytes: usize,
     /// The shortest duration of a batch. It approximates the round trips of a strong write, which do not grow with the batch.
     fastest: Duration,
@@ -174,8 +174,7 @@ impl Batcher {
         })?;
         let (mut lines, mut bytes) = (Vec::new(), 0);
         while lines.len() < queue.batch_lines.min(free)
-            && bytes < BYTES_MAX
-            && (bytes < queue.batch_bytes || lines.len() < LINES_MIN)
+            && bytes < queue.batch_bytes
             && let Some(line) = queue.lines.pop_front()
         {
             bytes += size(&line.write);
@@ -298,7 +297,7 @@ mod tests {
     #[test]
     fn import_batches_respect_the_limits_on_lines_and_bytes() {
         assert_eq!(started(&mut filled(Some(20), 100, 1)), [16, 4]);
-        assert_eq!(started(&mut filled(None, 100, 1 << 20)), [2; 4]);
+        assert_eq!(started(&mut filled(None, 100, 1 << 20)), [1; 4]);
         let mut batcher = filled(None, 100, 1);
         assert!(batcher.stop_batching("ks"));
         assert_eq!(started(&mut batcher), [1; 64]);
@@ -320,6 +319,17 @@ mod tests {
         {
             batcher.push(line);
         }
-        assert_eq!(started(&mut batcher), [LINES_MIN; 4]);
+        assert_eq!(started(&mut batcher), [9; 4]);
+    }
+
+    #[test]
+    fn import_batches_of_large_lines_start_small_and_grow_to_the_limit() {
+        let mut batcher = filled(None, 200, 100_000);
+        let send = |took| {
+            let request = batcher.next_request().unwrap();
+            batcher.ended(request.slot, Some(took));
+            request.lines.len()
+        };
+        assert_eq!([Duration::ZERO; 7].map(send), [1, 2, 4, 8, 16, 21, 21]);
     }
 }

@@ -17,7 +17,7 @@ pub(super) enum Outcome {
     Applied,
     /// The line was not applied, but may succeed as a single write, which the SDK routes and retries automatically.
     SendAlone(Error),
-    /// A single write was rejected with `OVERLOADED`, and may be sent again.
+    /// A single write was not applied because of the load, and may be sent again.
     Overloaded(Error),
     /// The error, and the ID for `--request-id` if the line may have been applied.
     Failed(Error, Option<Unfinished>),
@@ -26,6 +26,11 @@ pub(super) enum Outcome {
 /// Whether later batches would get the same error: for keys with different home regions, or from a user's rate limit.
 pub(super) fn prevents_batches(error: &Error) -> bool {
     matches!(error.reason(), "RESIDENCY" | "RATE_LIMITED")
+}
+
+/// Whether nothing was applied, because a node rejected the request or too little of its time was left to start it.
+fn is_overload(error: &Error) -> bool {
+    error.applied() == Applied::No && matches!(error.reason(), "OVERLOADED" | "DEADLINE_EXCEEDED")
 }
 
 fn failed(error: Error) -> Outcome {
@@ -47,9 +52,7 @@ fn of_item(error: Error) -> Outcome {
 
 /// The outcome of the line at `position` of a batch that failed as a whole. The SDK has already retried such a batch.
 fn of_batch(error: &Error, position: usize) -> Outcome {
-    if error.applied() == Applied::No
-        && (error.kind() == ErrorKind::Overloaded || prevents_batches(error))
-    {
+    if is_overload(error) || (error.applied() == Applied::No && prevents_batches(error)) {
         return Outcome::SendAlone(error.clone());
     }
     Outcome::Failed(
@@ -68,7 +71,7 @@ pub(super) fn send(
         return Box::pin(async {
             let outcome = match call.await {
                 Ok(_) => Outcome::Applied,
-                Err(error) if error.reason() == "OVERLOADED" && error.applied() == Applied::No => {
+                Err(error) if is_overload(&error) => {
                     tokio::time::sleep(OVERLOAD_PAUSE).await;
                     Outcome::Overloaded(error)
                 }
