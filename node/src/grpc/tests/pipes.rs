@@ -270,7 +270,9 @@ async fn pipe_serves_other_requests_while_readers_wait_and_frees_cancelled_reade
 #[tokio::test]
 async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
     let node = run(ALONE).await;
-    for (key, numbers_attempts) in [("a", false), ("b", true)] {
+    for (key, numbers_attempts, is_function) in
+        [("a", false, false), ("b", true, false), ("c", false, true)]
+    {
         let (requests, asked) = mpsc::channel(1);
         let mut call = tonic::Request::new(ReceiverStream::new(asked));
         if numbers_attempts {
@@ -282,6 +284,7 @@ async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
         let items = serde_json::json!([{"key": key, "found": true, "put": "2"}]);
         let mut request = transactions::request(items);
         request.options.as_mut().unwrap().request_id = Some(node.service.new_request_id().unwrap());
+        request.function = is_function.then(Default::default);
         let mut fails = async || {
             let body = RequestBody::Transact(request.clone());
             requests.send(ask(1, body)).await.unwrap();
@@ -293,6 +296,6 @@ async fn pipe_records_a_failed_condition_unless_its_client_numbers_attempts() {
         };
         assert!(fails().await);
         transactions::commit(&node, serde_json::json!([{"key": key, "put": "1"}])).await;
-        assert_eq!(fails().await, !numbers_attempts);
+        assert_eq!(fails().await, !numbers_attempts && !is_function);
     }
 }

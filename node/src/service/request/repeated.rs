@@ -7,7 +7,7 @@
 //!
 //! On a `Pipe` (a client's request stream), a retry needs an attempt number if it goes to another node. Clients that use Pipes take clock
 //! values from several nodes, so the value does not show which node received the write. An ID without a number can still repeat an attempt
-//! on this node, unless the Pipe's metadata rules that out.
+//! on this node, unless the Pipe's metadata rules that out, or the request commits a transaction function.
 
 use hansa_consistency::clock::Hlc;
 use hansa_proto::v1;
@@ -16,6 +16,11 @@ use hansa_proto::v1::pipe_request::Body;
 use crate::failure::Failure;
 use crate::service::Service;
 use crate::wire::request_ids::{UNKNOWN_ATTEMPT, check_complete, issuer_of};
+
+/// Whether the request commits a run of a transaction function. Recording its failure would keep it from reserving rows for the next run.
+pub(super) fn is_function_run(body: &Body) -> bool {
+    matches!(body, Body::Transact(request) if request.function.is_some())
+}
 
 /// The options of a request.
 pub(crate) fn options(body: &mut Body) -> &mut Option<v1::RequestOptions> {

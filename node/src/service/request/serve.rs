@@ -128,7 +128,10 @@ impl Service {
                 }
                 if request_context.batch_capacity.is_none() {
                     self.assign_first_node(repeated::options(&mut body), request.needs_quorum())?;
-                } else if !request_context.numbers_attempts && request.needs_quorum() {
+                } else if !request_context.numbers_attempts
+                    && !repeated::is_function_run(&body)
+                    && request.needs_quorum()
+                {
                     self.assume_local_retry(repeated::options(&mut body), request.level);
                 }
                 let known = known_etag(command, options)?;
