@@ -26,7 +26,7 @@ use crate::server_time::ServerTime;
 use crate::stall::{EVIDENCE_MIN, STALLED_AFTER, Stalls};
 use crate::token::TokenSource;
 use crate::version;
-use crate::write_time::{WriteClass, WriteTimes};
+use crate::write_time::{CallTimes, WriteClass, WriteTimes};
 
 /// The first and the longest pause between background attempts to reconnect.
 const PROBE_PAUSE: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
@@ -338,11 +338,13 @@ impl Endpoint {
         outcome
     }
 
-    /// Returns the time that must be left of a call's `total` time for its write to be sent here.
-    pub(crate) fn time_for_write(&self, class: WriteClass, total: Duration) -> Duration {
-        let state = self.lock();
+    /// Decides whether a write has enough time left to be sent here.
+    pub(crate) fn admits_write(&self, class: WriteClass, call: CallTimes) -> bool {
+        let mut state = self.lock();
         let round_trip = state.health.round_trip.unwrap_or_default();
-        state.write_times.needed(class, round_trip, total)
+        state
+            .write_times
+            .admits(class, round_trip, call, Instant::now())
     }
 
     /// Returns the endpoint's stream, and connects first if there is none.

@@ -23,7 +23,7 @@ use crate::hedge::HEDGE_AFTER;
 use crate::pipe::{RequestSlot, Stream, StreamFailure};
 use crate::request_ids::{RequestId, Unfinished};
 use crate::retry::{AttemptFailure, RetrySafety, RetryTarget, next};
-use crate::write_time::WriteClass;
+use crate::write_time::{CallTimes, WriteClass};
 use crate::{residency, wire};
 
 /// The maximum number of pauses for a call that has applied nothing. A call pauses between two passes over all
@@ -636,11 +636,16 @@ impl<'a> CallExecution<'a> {
         &self,
         endpoint: &Endpoint,
         class: WriteClass,
+        queued_at: Instant,
     ) -> Result<(), (AttemptFailure, Error)> {
-        let left = self.plan.deadline.saturating_duration_since(Instant::now());
-        if self.progress.unknown.load(Ordering::Relaxed)
-            || left >= endpoint.time_for_write(class, self.plan.time)
-        {
+        let now = Instant::now();
+        let left = self.plan.deadline.saturating_duration_since(now);
+        let call = CallTimes {
+            total: self.plan.time,
+            queued: now - queued_at,
+            left,
+        };
+        if self.progress.unknown.load(Ordering::Relaxed) || endpoint.admits_write(class, call) {
             return Ok(());
         }
         let message = format!(
@@ -697,9 +702,10 @@ impl<'a> CallExecution<'a> {
         let stream = self.confirmed_stream(index, place).await;
         let stream = stream.map_err(|error| (AttemptFailure::NotSent, error))?;
         self.check_destination(place, &stream.hello)?;
+        let queued_at = Instant::now();
         let slot = self.reserve(&stream).await?;
         let class = WriteClass::of(self.plan.level, self.plan.ack_regions);
-        self.check_time(endpoint, class)?;
+        self.check_time(endpoint, class, queued_at)?;
         let request_id = self.request_id(&stream);
         let body = self.request(endpoint, request_id);
         let unknown_before = self.progress.unknown.load(Ordering::Relaxed);

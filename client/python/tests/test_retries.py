@@ -8,6 +8,7 @@ import pytest
 import hansa
 from cluster import eventually, reserve_port
 from hansa._retry import RetryBudget
+from hansa._write_health import WriteHealth
 from hansa.generated import admin_pb2
 from hansa.generated import kv_pb2 as pb
 
@@ -365,3 +366,18 @@ def test_interrupted_clear_is_left_to_the_caller(fakes, two_regions, background)
     call = background(two_regions[0].clear, "k", "a", level="strong")
     fakes.next().break_stream()
     assert (call.exception().applied, call.exception().attempts, call.exception().unfinished) == ("maybe", 1, None)
+
+
+def test_long_wait_keeps_a_write_back_only_while_the_queue_makes_writes_late():
+    health = WriteHealth()
+    for now, queued, left, is_sent in [
+        (0.0, 4.0, 1.0, True),
+        (0.0, 0.0, 0.01, False),
+        (0.0, 4.0, 1.0, True),
+        (0.0, 4.99, 0.01, False),
+        (0.9, 2.6, 2.4, False),
+        (1.8, 2.4, 2.6, True),
+        (1.8, 2.6, 2.4, False),
+        (2.9, 2.6, 2.4, True),
+    ]:
+        assert health.admits(0.002, 5.0, queued, left, now) == is_sent, (now, queued)

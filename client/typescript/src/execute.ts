@@ -414,12 +414,13 @@ class Call {
     const health = isLong ? new WriteHealth() : endpoint.writes[writeClass];
     const roundTripMs = endpoint.roundTripMs ?? 0;
     const [wasUnknown, firstBefore] = [this.#isUnknown, this.#first];
+    const queuedAt = performance.now();
     let sentAt = Infinity;
     let stallTimer: NodeJS.Timeout | undefined;
     const missed = () => health.missed(sentAt, roundTripMs);
     const prepare = () => {
       // A retry after an unknown outcome is always sent, because it can only make the outcome clearer.
-      if (!wasUnknown && this.#leftMs < health.neededMs(roundTripMs, this.#totalMs)) {
+      if (!wasUnknown && !health.admits(roundTripMs, this.#totalMs, performance.now() - queuedAt, this.#leftMs)) {
         const left = Math.max(0, Math.floor(this.#leftMs));
         const why = `the write was not sent because only ${left} ms were left: increase the deadline or queue fewer calls`;
         throw new FailedAttempt("permanent", deadlineExceeded(why));

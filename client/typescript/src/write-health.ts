@@ -13,10 +13,13 @@ const TRIAL_EVERY_MS = 5000;
 const MARGIN_MS = 20;
 /** During a bulk load, writes queue for seconds. A larger headroom would reject writes that can finish. */
 const HEADROOM_MAX_MS = 250;
+/** How long the queue for slots counts as overloaded after it has made a write too late. */
+const OVERLOAD_LASTS_MS = 1000;
 
 /** The state of one class of writes at one endpoint. */
 export class WriteHealth {
   #peakMs = 0;
+  #overloadedUntil = -Infinity;
   #completedAt = -Infinity;
   /** The time since which writes have been waiting without any of them completing. */
   #missedSince = Infinity;
@@ -29,10 +32,22 @@ export class WriteHealth {
   }
 
   /**
+   * Decides whether a write is sent that has waited `queuedMs` for its slot. In a lasting overload, the waiting writes
+   * would fill their whole deadline, and delay later writes for as long.
+   */
+  admits(roundTripMs: number, totalMs: number, queuedMs: number, leftMs: number): boolean {
+    const now = performance.now();
+    const isLate = leftMs < this.#neededMs(roundTripMs, totalMs);
+    const isExcess = (isLate || now < this.#overloadedUntil) && queuedMs > leftMs;
+    if (isExcess) this.#overloadedUntil = now + OVERLOAD_LASTS_MS;
+    return !isLate && !isExcess;
+  }
+
+  /**
    * Returns the time that must be left of a call's total time for its write to be sent. A write that is sent later
    * usually ends with an unknown outcome. The result is at most half of the total, so a call that has not waited is sent.
    */
-  neededMs(roundTripMs: number, totalMs: number): number {
+  #neededMs(roundTripMs: number, totalMs: number): number {
     const peak = Math.max(this.#peakMs, roundTripMs);
     return Math.min(peak + Math.min(peak / 2, HEADROOM_MAX_MS) + MARGIN_MS, totalMs / 2);
   }

@@ -10,7 +10,7 @@ import { Client, HansaError } from "hansa-client";
 
 import { Applied, ChangeKind, HomeSchema, Level } from "../src/generated/hansa/v1/kv_pb.js";
 import { connect, hang, HLC, oneNode, received, script, startNode, type FakeNode, type Request } from "./fake.js";
-import { eventually, failure, TIMEOUT } from "./support.js";
+import { clocks, eventually, failure, TIMEOUT } from "./support.js";
 
 describe("routing", TIMEOUT, () => {
   test("calls prefer the home region and fail over", async (t) => {
@@ -226,6 +226,24 @@ describe("retries", TIMEOUT, () => {
     }
     node.handle = (it) => it.succeed();
     assert.equal((await client.put("k", "a", "v")).receipt.attempts, 1);
+  });
+
+  test("a long wait keeps a write back only after the queue has made a write late", async (t) => {
+    const node = await startNode(t, "east-1");
+    node.hello.inFlightMax = 1;
+    const client = await connect(t, [node]);
+    script([node], hang);
+    const put = (deadlineMs: number) => client.put("k", "a", "v", { deadlineMs });
+    const keptBack = { reason: "DEADLINE_EXCEEDED", applied: "no" } as const;
+    const read = client.get("k", "a", { deadlineMs: 60_000 });
+    const calls = [put(50_000), failure(put(30_000), keptBack), failure(put(50_000), keptBack)];
+    const first = await received(node, 0);
+    const now = clocks.performance.now.bind(clocks.performance);
+    t.mock.method(clocks.performance, "now", () => now() + 30_000);
+    calls.push(put(50_000));
+    first.succeed();
+    await Promise.all([read, ...calls]);
+    assert.equal(node.requests.length, 3);
   });
 
   test("a watch restarts after its cursor has expired, and iteration survives temporary errors", async (t) => {

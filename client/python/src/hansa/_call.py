@@ -467,7 +467,7 @@ class Call:
         health = WriteHealth() if is_long else endpoint.writes[self._write_class]
         round_trip = endpoint.round_trip or 0
         unknown_before = self.unknown
-        sent_at = 0.0
+        queued_at, sent_at = monotonic(), 0.0
         stall_timer: Timer | None = None
 
         def record_miss() -> None:
@@ -477,7 +477,8 @@ class Call:
             nonlocal sent_at, stall_timer
             # A write that is sent just before its deadline usually ends with an unknown outcome. A retry after an
             # unknown outcome is always sent, because it can only make the outcome clearer.
-            if not self.unknown and self._time_left() < health.time_needed(round_trip, self.timeout):
+            now, left = monotonic(), self._time_left()
+            if not self.unknown and not health.admits(round_trip, self.timeout, now - queued_at, left, now):
                 message = "the write was not sent because too little time was left: increase the timeout"
                 raise AttemptFailed(Failure.PERMANENT, UnavailableError("DEADLINE_EXCEEDED", message))
             self._set_attempt_options(endpoint)

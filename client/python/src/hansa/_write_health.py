@@ -15,6 +15,8 @@ EVIDENCE_MIN = 0.02
 MARGIN = 0.02
 # An estimate exceeds the peak by half, but by no more than this. More would reject writes during a bulk load.
 HEADROOM_MAX = 0.25
+# The queue for slots counts as overloaded for this many seconds after it has made a write too late.
+OVERLOAD_LASTS = 1.0
 
 
 class WriteClass(enum.Enum):
@@ -36,6 +38,7 @@ class WriteHealth:
 
     def __init__(self) -> None:
         self._peak = 0.0
+        self._overloaded_until = -math.inf
         self._completed_at = -math.inf
         self._missed_since = math.inf
         self._next_trial: float | None = None
@@ -44,7 +47,18 @@ class WriteHealth:
         """A slower write raises the peak at once. Each faster write lowers it by at most one eighth."""
         self._peak = max(seconds, self._peak * 7 / 8)
 
-    def time_needed(self, round_trip: float, timeout: float) -> float:
+    def admits(self, round_trip: float, timeout: float, queued: float, left: float, now: float) -> bool:
+        """Decides whether a write is sent that has waited `queued` seconds for its slot.
+
+        In a lasting overload, the waiting writes would fill their whole timeout, and delay later writes for as long.
+        """
+        is_late = left < self._time_needed(round_trip, timeout)
+        is_excess = (is_late or now < self._overloaded_until) and queued > left
+        if is_excess:
+            self._overloaded_until = now + OVERLOAD_LASTS
+        return not is_late and not is_excess
+
+    def _time_needed(self, round_trip: float, timeout: float) -> float:
         """Returns the time that must be left for a write to be sent.
 
         It is at most half of the timeout. Otherwise one slow period could block all writes, and no new sample would
