@@ -207,11 +207,12 @@ impl Metrics {
         // A bulk transfer keeps a short queue in the network, which is a lag of all classes. But requests that have a backlog of their own
         // get most of the link.
         let [urgent, value, bulk] = class_rates;
-        let requests_wait = !lags[Class::Urgent as usize]
-            .max(lags[Class::Value as usize])
-            .is_zero();
+        let request_lag = lags[Class::Urgent as usize].max(lags[Class::Value as usize]);
+        let requests_wait = !request_lag.is_zero() && urgent + value > bulk;
+        // A transfer in the opposite direction delays this link's acknowledgements. Only a link that is full itself has a backlog too.
+        let waits_for_peer = peer.sends_bulk && lags[Class::Bulk as usize] <= request_lag;
         LinkLoad {
-            is_saturated: peer.link_saturated && requests_wait && urgent + value > bulk,
+            is_saturated: peer.link_saturated && requests_wait && !waits_for_peer,
             lags,
             class_rates,
             keyspace_rates,
@@ -284,6 +285,25 @@ mod tests {
         assert!(!load(900, 300, 2, 0).is_saturated);
         assert!(!load(900, 300, 9, 3).is_saturated);
         assert!(!load(100, 900, 9, 0).is_saturated);
+    }
+
+    #[test]
+    fn a_transfer_from_the_peer_does_not_saturate_the_link_to_it() {
+        let is_saturated = |bulk_lag| {
+            let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
+            let mut peer = status().peers.remove(0);
+            (peer.link_saturated, peer.sends_bulk) = (true, true);
+            let meter = metrics.link_meter(peer.node);
+            let mut now = lock(&meter.recent).began;
+            for _ in 0..RECENT_SECONDS {
+                meter.count(now, [(Class::Value, None, 900)]);
+                meter.record_lags(now, [LAG / 2, LAG, bulk_lag]);
+                now += Duration::from_secs(1);
+            }
+            metrics.link_load(&peer, now).is_saturated
+        };
+        assert!(!is_saturated(LAG / 2));
+        assert!(is_saturated(LAG * 2));
     }
 
     #[test]

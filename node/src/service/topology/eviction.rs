@@ -193,6 +193,7 @@ mod tests {
             staleness: None,
             shards_behind: 0,
             link_saturated: false,
+            sends_bulk: false,
         };
         let peers: Vec<PeerStatus> = (1..regions).map(peer).collect();
         let needed = needed_lost_nodes(&names, &peers, RegionId(1));
