@@ -19,7 +19,8 @@ use crate::error::Result;
 use crate::lock::lock;
 
 pub(super) const LEASE: Duration = Duration::from_secs(6);
-pub(super) const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// Each renewal is a strong read, and the only traffic of idle tables.
+pub(super) const RENEW_EVERY: Duration = Duration::from_secs(2);
 /// Allows for different clock rates.
 const LEASE_MARGIN: Duration = Duration::from_millis(200);
 

@@ -88,7 +88,7 @@ impl Catalog {
     /// Renews the lease until the future is dropped. A cluster without tables gets no writes from this.
     pub(crate) async fn keep_lease(self: Arc<Catalog>) {
         while !self.is_in_use().await {
-            sleep(RENEW_EVERY / 4).await;
+            sleep(RENEW_EVERY / 8).await;
         }
         let mut seen = None;
         loop {
