@@ -49,7 +49,7 @@ pub(crate) enum Part {
     Import,
     /// Small strong puts while the other regions catch up after a cut.
     CatchUp,
-    /// Small strong puts at a node that copies its shards after losing its disk.
+    /// Small strong puts at a node that sends its shards to a peer that has lost its disk.
     Copy,
     /// Large strong puts at three times the bandwidth.
     LinkOverload,

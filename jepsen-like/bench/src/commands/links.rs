@@ -24,7 +24,7 @@ pub struct LinksArgs {
     #[arg(long, value_enum, default_value = "proxies")]
     wires: Wires,
     /// Duration of each overload, and of each bulk transfer at the full bandwidth, in seconds.
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=60))]
     time: u64,
     /// Number of idle tables.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]

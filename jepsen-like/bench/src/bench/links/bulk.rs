@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use hansa_client::admin::{Standing, StatusReply};
 use hansa_client::{Admin, Consistency};
-use hansa_jepsen_check::nemesis::{Action, Data, Wire};
+use hansa_jepsen_check::nemesis::{Action, Data, NodeIndex, Wire};
 use hansa_jepsen_cluster::target::Target as _;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -17,6 +17,8 @@ use crate::bench::bars::{Bar, MS};
 use crate::bench::figures::Window;
 use crate::bench::peer::DEADLINE;
 
+/// The node that loses its disk. It rejects strong requests until it has its copy.
+const EMPTIED: NodeIndex = HOME + 1;
 /// The small puts. They take a few percent of a link of 10 Mbit/s.
 const SMALL_PUTS: Pace = Pace::Rate(50.0);
 /// The rate of an import, relative to the bandwidth.
@@ -103,19 +105,24 @@ impl Case<'_> {
                 // A black hole would keep the writes in the connections' buffers.
                 self.set_links(HOME, Wire::Reset).await?;
                 bulk.write(FILL, rows).await?;
-                self.await_status(|it| !it.strong_available).await?;
+                self.await_status(HOME, |it| !it.strong_available).await?;
             }
             Source::LostDisk => {
                 self.target.heal().await?;
                 bulk.write(FILL, rows).await?;
                 self.await_rows(rows).await?;
-                self.target.act(Action::Kill(HOME)).await?;
-                self.target.act(Action::Data(HOME, Data::Wipe)).await?;
+                self.target.act(Action::Kill(EMPTIED)).await?;
+                self.target.act(Action::Data(EMPTIED, Data::Wipe)).await?;
             }
         }
         self.limit_links().await?;
-        self.target.act(Action::Start(HOME)).await?;
-        self.await_status(|it| it.peers.iter().all(|peer| peer.reachable))
+        let returning = if source == Source::LostDisk {
+            EMPTIED
+        } else {
+            HOME
+        };
+        self.target.act(Action::Start(returning)).await?;
+        self.await_status(returning, |it| it.peers.iter().all(|peer| peer.reachable))
             .await?;
         let (running, begin) = (small.start(SMALL_PUTS), Instant::now());
         if source == Source::Import {
@@ -123,8 +130,10 @@ impl Case<'_> {
                 .await?;
         }
         if source == Source::LostDisk {
-            self.await_status(|it| it.standing() == Standing::Voting && it.shards_refilling == 0)
-                .await?;
+            self.await_status(EMPTIED, |it| {
+                it.standing() == Standing::Voting && it.shards_refilling == 0
+            })
+            .await?;
         } else {
             self.await_rows(rows).await?;
         }
@@ -154,9 +163,13 @@ impl Case<'_> {
         Ok(())
     }
 
-    /// Waits until the status of the node that gets the writes meets a condition.
-    async fn await_status(&self, condition: impl Fn(&StatusReply) -> bool) -> Result<()> {
-        let url = self.target.cluster().url(HOME);
+    /// Waits until the status of a node meets a condition.
+    async fn await_status(
+        &self,
+        node: NodeIndex,
+        condition: impl Fn(&StatusReply) -> bool,
+    ) -> Result<()> {
+        let url = self.target.cluster().url(node);
         let is_met = async || match Admin::connect_with(&url, None, DEADLINE).await {
             Ok(admin) => admin.status().await.is_ok_and(|it| condition(&it)),
             Err(_) => false,

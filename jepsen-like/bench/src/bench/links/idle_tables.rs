@@ -64,13 +64,13 @@ impl Case<'_> {
             tables,
             empty_bytes_per_second,
             // The tables' maintenance is periodic, so it needs a longer sample than heartbeats do.
-            bytes_per_second: self.traffic(self.time * 3).await?,
+            bytes_per_second: self.traffic(self.time * 2).await?,
         })
     }
 
-    /// Lets earlier work end for half of this time, and then measures the bytes per second for this time.
+    /// Lets earlier work end for this time, and then measures the bytes per second for as long.
     async fn traffic(&self, time: Duration) -> Result<f64> {
-        sleep(time / 2).await;
+        sleep(time).await;
         let (began, before) = (Instant::now(), self.sent_bytes().await?);
         sleep(time).await;
         let elapsed = began.elapsed();

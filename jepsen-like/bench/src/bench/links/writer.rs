@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
-use hansa_client::{Client, Consistency};
+use hansa_client::{Applied, Client, Consistency};
 use hansa_jepsen_check::history::Level;
 use hansa_jepsen_check::nemesis::NodeIndex;
 use tokio::runtime::Handle;
@@ -173,7 +173,10 @@ impl Writer {
         Sample {
             from,
             to: Instant::now(),
-            outcome: written.map(drop).map_err(|it| it.reason().to_owned()),
+            outcome: written.map(drop).map_err(|it| match it.applied() {
+                Applied::No => it.reason().to_owned(),
+                _ => format!("{} (maybe applied)", it.reason()),
+            }),
         }
     }
 
