@@ -16,6 +16,8 @@
 //! - Otherwise, urgent messages go first, and may exceed the window. Large requests get three quarters of the rest if bulk data waits too.
 //! - Within a class, the keyspaces take turns. The log entries of a keyspace stay in order.
 //! - A log entry is not queued twice: the reply to a pull replaces the queued pushes of its shard.
+//! - A large vote or answer to a read is dropped if it cannot start for seconds. A round ends with its fastest quorum, so the slowest link
+//!   would otherwise collect messages that no node waits for.
 //! - A link whose queues are full drops pushes first, and urgent messages last.
 //!
 //! The replica uses the reports to suspend its timeouts (`replica/peer/lags.rs`), and to admit strong writes
@@ -37,7 +39,7 @@ use self::window::Window;
 use crate::key::KeyspaceId;
 use crate::limits::flow::{
     BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, PASSING_FORWARDS_MAX,
-    QUEUED_MESSAGE_BYTES, SHARED_FRAME_BYTES, URGENT_HEADROOM_BYTES,
+    QUEUED_MESSAGE_BYTES, SHARED_FRAME_BYTES, URGENT_HEADROOM_BYTES, VOTE_WAIT_MAX,
 };
 use crate::message::Message;
 
@@ -277,6 +279,7 @@ impl<T> Link<T> {
     pub fn acknowledge(&mut self, now: Duration, sent_bytes: u64) -> Option<LinkReport> {
         let count = self.marks.partition_point(|it| it.sent_bytes <= sent_bytes);
         let mark = self.marks.drain(..count).next_back()?;
+        self.memory -= self.values.remove_stale(now.saturating_sub(VOTE_WAIT_MAX));
         let acknowledged = (mark.sent_bytes - self.acknowledged_bytes) as usize;
         self.ramp_bytes = match self.bulk.is_empty() {
             true => self.in_flight(),

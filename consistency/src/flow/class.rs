@@ -52,6 +52,10 @@ pub(super) enum Role {
     /// Urgent at any size.
     Control,
     Request,
+    /// A message of a strong round. The round may end without it, or else repeats it.
+    Vote,
+    /// The same, for the answer to a read. No admission limits these answers.
+    Read,
     /// A client's request, which the receiver drops as a duplicate if too many later ones have passed it.
     Forward,
     /// Committed entries for the receiver alone, which it can also pull.
@@ -96,6 +100,8 @@ impl Label {
             | Message::Repair(_)
             | Message::Transfer(Transfer::Page(_))
             | Message::History(History::Page(..)) => Role::Copy,
+            Message::ReadAnswer { .. } => Role::Read,
+            message if message.register_row().is_some() => Role::Vote,
             _ => Role::Request,
         };
         let mut keyspace = role.shard().map(|it| it.keyspace);
@@ -109,7 +115,7 @@ impl Label {
     pub(super) fn class(self, bytes: usize) -> Class {
         match self.role {
             Role::Control => Class::Urgent,
-            Role::Request | Role::Forward => Class::of_request(bytes),
+            Role::Request | Role::Vote | Role::Read | Role::Forward => Class::of_request(bytes),
             _ => Class::Bulk,
         }
     }
@@ -125,12 +131,17 @@ impl Label {
     }
 
     /// The number of the message's queue. All copies share one queue, so that they delay no keyspace's entries. So do all
-    /// forwarded requests, which keeps them in order.
+    /// forwarded requests, which keeps them in order. A keyspace's answers to reads have their own queue, so that they delay no writes.
     pub(super) fn queue(self, class: Class) -> u32 {
         let keyspace = self
             .keyspace
             .filter(|_| !matches!(self.role, Role::Copy | Role::Forward));
-        keyspace.map_or(0, |it| u32::from(it.0) + 1) * Class::ALL.len() as u32 + class as u32
+        let kinds = Class::ALL.len() as u32 + 1;
+        let kind = match self.role {
+            Role::Read => kinds - 1,
+            _ => class as u32,
+        };
+        keyspace.map_or(0, |it| u32::from(it.0) + 1) * kinds + kind
     }
 }
 
@@ -139,7 +150,7 @@ impl Role {
     pub(super) fn shard(self) -> Option<ShardId> {
         match self {
             Role::Push(shard) | Role::Entries { shard, .. } | Role::Log(shard) => Some(shard),
-            Role::Control | Role::Request | Role::Forward | Role::Copy => None,
+            _ => None,
         }
     }
 }

@@ -43,6 +43,22 @@ struct Queue<T> {
     gaps: BTreeSet<ShardId>,
 }
 
+impl<T> Queue<T> {
+    /// Removes the matching messages of which no part is sent, and subtracts them from `bytes`. Returns the freed memory.
+    fn remove_unsent(&mut self, bytes: &mut usize, matches: impl Fn(&Queued<T>) -> bool) -> usize {
+        let mut memory = 0;
+        self.messages.retain(|it| {
+            let is_removed = it.message.is_some() && matches(it);
+            if is_removed {
+                *bytes -= it.bytes;
+                memory += it.bytes + QUEUED_MESSAGE_BYTES;
+            }
+            !is_removed
+        });
+        memory
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Queues<T> {
     queues: BTreeMap<u32, Queue<T>>,
@@ -132,6 +148,24 @@ impl<T> Queues<T> {
         Some(piece)
     }
 
+    /// Removes the unsent votes and answers to reads that were queued before this time. Returns the freed memory.
+    pub(super) fn remove_stale(&mut self, before: Duration) -> usize {
+        let mut memory = 0;
+        self.queues.retain(|number, queue| {
+            if queue.messages.front().is_some_and(|it| it.since < before) {
+                let is_stale = |it: &Queued<T>| {
+                    matches!(it.label.role, Role::Vote | Role::Read) && it.since < before
+                };
+                memory += queue.remove_unsent(&mut self.bytes, is_stale);
+            }
+            if queue.messages.is_empty() {
+                self.turns.retain(|it| it != number);
+            }
+            !queue.messages.is_empty()
+        });
+        memory
+    }
+
     /// Records that a message was dropped, which leaves a gap if it had log entries.
     pub(super) fn note_dropped(&mut self, label: Label) {
         if let Role::Push(shard) | Role::Entries { shard, .. } = label.role
@@ -154,15 +188,6 @@ impl<T> Queues<T> {
         let (Role::Entries { shard, .. }, Some(queue)) = (label.role, queue) else {
             return 0;
         };
-        let mut memory = 0;
-        queue.messages.retain(|it| {
-            let is_replaced = it.label.role == Role::Push(shard) && it.message.is_some();
-            if is_replaced {
-                self.bytes -= it.bytes;
-                memory += it.bytes + QUEUED_MESSAGE_BYTES;
-            }
-            !is_replaced
-        });
-        memory
+        queue.remove_unsent(&mut self.bytes, |it| it.label.role == Role::Push(shard))
     }
 }

@@ -267,6 +267,36 @@ fn the_reply_to_a_pull_replaces_the_pushes_of_its_shard() {
 }
 
 #[test]
+fn answers_to_reads_do_not_delay_the_votes_of_their_keyspace() {
+    let mut link = full();
+    for (number, role) in [(1, Role::Read), (2, Role::Read), (3, Role::Vote)] {
+        assert!(link.push(ms(0), label(role, 0), 50_000, number));
+    }
+    assert_eq!(drain(&mut link), [1, 3, 2]);
+}
+
+#[test]
+fn votes_and_answers_to_reads_that_cannot_start_for_seconds_are_dropped() {
+    let mut link = full();
+    let messages = [
+        (0, Role::Vote, 0),
+        (0, Role::Vote, 0),
+        (0, Role::Read, 0),
+        (0, Role::Forward, 0),
+        (0, Role::Request, 1),
+        (2000, Role::Vote, 1),
+    ];
+    for (number, (at, role, keyspace)) in messages.into_iter().enumerate() {
+        assert!(link.push(ms(at), label(role, keyspace), 50_000, number as u64));
+    }
+    link.acknowledge(ms(2000), u64::MAX);
+    assert_eq!(link.pop(None).unwrap().message, Some(0));
+    link.sent(ms(2000), 1 << 16);
+    link.acknowledge(ms(4000), u64::MAX);
+    assert_eq!(drain(&mut link), [3, 4, 5]);
+}
+
+#[test]
 fn only_a_limited_number_of_forwarded_requests_pass_a_large_one() {
     let mut link = full();
     for number in 0..5000 {

@@ -54,6 +54,9 @@ pub(crate) const MARK_INTERVAL: Duration = Duration::from_millis(100);
 /// The least lag of a message that has to wait for the window.
 pub(crate) const LEAST_LAG: Duration = Duration::from_millis(10);
 
+/// The longest wait of a large vote, or answer to a read, for its first byte to be sent. It leaves time within the default deadline.
+pub(crate) const VOTE_WAIT_MAX: Duration = Duration::from_secs(3);
+
 /// The memory that a queued message takes besides its contents, in bytes.
 pub(crate) const QUEUED_MESSAGE_BYTES: usize = 512;
 

@@ -6,8 +6,8 @@
 //! that starts can finish. If rows have been waiting for longer than that, the overload is not a burst, and waiting would only add latency.
 //! A new write then waits for an eighth of its time.
 //!
-//! Small and large batches have separate shares, so that a small write does not wait for a large one. A batch that ends a transaction
-//! never waits, because rows stay locked until it is chosen.
+//! Small and large batches have separate shares, so that a small write does not wait for a large one. Within a share, the keyspaces take
+//! turns. A batch that ends a transaction never waits, because rows stay locked until it is chosen.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -33,10 +33,40 @@ const SATURATED: &str = "the links to the other replicas are saturated; nothing 
 pub(super) struct LinkShare {
     /// The bytes of the batches in progress.
     used: usize,
-    /// The rows that wait to start a batch, oldest first. A row may have stopped waiting.
-    waiting: VecDeque<Row>,
+    waiting: WaitingRows,
     /// The time since which `waiting` has not been empty.
     waiting_since: Duration,
+}
+
+/// The rows that wait to start a batch, in one queue for each keyspace. No queue is empty. A row may have stopped waiting.
+#[derive(Debug, Default)]
+struct WaitingRows(VecDeque<VecDeque<Row>>);
+
+impl WaitingRows {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn front(&self) -> Option<&Row> {
+        self.0.front()?.front()
+    }
+
+    fn push_back(&mut self, row: Row) {
+        let keyspace = row.shard().keyspace;
+        let mut queues = self.0.iter_mut();
+        match queues.find(|it| it[0].shard().keyspace == keyspace) {
+            Some(queue) => queue.push_back(row),
+            None => self.0.push_back(VecDeque::from([row])),
+        }
+    }
+
+    /// Removes the first row, which ends the turn of its keyspace.
+    fn pop_front(&mut self) {
+        if let Some(mut queue) = self.0.pop_front().filter(|it| it.len() > 1) {
+            queue.pop_front();
+            self.0.push_back(queue);
+        }
+    }
 }
 
 /// A coordinator's use of the links.
@@ -215,5 +245,27 @@ impl Replica {
             self.refuse(step, id, Reason::Overloaded, SATURATED);
             self.wake_waiting_rows(step);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::key::KeyspaceId;
+
+    #[test]
+    fn a_row_waits_for_only_one_row_of_each_other_keyspace() {
+        let row = |(keyspace, key): (_, &[u8; 1])| {
+            Row::new(KeyspaceId(keyspace), 1, key, b"", None).unwrap()
+        };
+        let mut waiting = WaitingRows::default();
+        for it in [(0, b"a"), (0, b"b"), (0, b"c"), (1, b"d")] {
+            waiting.push_back(row(it));
+        }
+        for it in [(0, b"a"), (1, b"d"), (0, b"b"), (0, b"c")] {
+            assert_eq!(waiting.front(), Some(&row(it)));
+            waiting.pop_front();
+        }
+        assert!(waiting.is_empty());
     }
 }
