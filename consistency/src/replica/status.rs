@@ -43,6 +43,8 @@ pub struct PeerStatus {
     pub shards_behind: usize,
     /// Whether requests have to wait for the link to the peer, or for the link from it.
     pub link_saturated: bool,
+    /// Whether this node has recently rejected strong writes for that reason.
+    pub link_rejects_writes: bool,
     /// Whether bulk data waits for the link from the peer.
     pub sends_bulk: bool,
 }
@@ -144,6 +146,7 @@ impl Replica {
                 staleness: fresh_at.map(|at| monotonic.saturating_sub(at)),
                 shards_behind: peer.behind.len(),
                 link_saturated: peer.link.is_saturated(monotonic),
+                link_rejects_writes: peer.link.rejects_writes(monotonic),
                 sends_bulk: peer.link.is_sending_bulk(monotonic),
             }
         };

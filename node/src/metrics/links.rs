@@ -205,10 +205,11 @@ impl Metrics {
         let mut keyspace_rates = Vec::from_iter(bytes.into_iter().filter_map(named));
         keyspace_rates.sort_by_key(|(_, rate)| Reverse(*rate));
         // A bulk transfer keeps a short queue in the network, which is a lag of all classes. But requests that have a backlog of their own
-        // get most of the link.
+        // get most of the link, unless the log entries of strong writes take more.
         let [urgent, value, bulk] = class_rates;
         let request_lag = lags[Class::Urgent as usize].max(lags[Class::Value as usize]);
-        let requests_wait = !request_lag.is_zero() && urgent + value > bulk;
+        let requests_wait =
+            !request_lag.is_zero() && (urgent + value > bulk || peer.link_rejects_writes);
         // A transfer in the opposite direction delays this link's acknowledgements. Only a link that is full itself has a backlog too.
         let waits_for_peer = peer.sends_bulk && lags[Class::Bulk as usize] <= request_lag;
         LinkLoad {
@@ -279,6 +280,18 @@ mod tests {
         metrics.link_load(&peer, at(busy + idle))
     }
 
+    /// Sends bytes of one class for several seconds, and returns the time at which they end.
+    fn fill(metrics: &Arc<Metrics>, peer: NodeId, class: Class, lags: Lags) -> Instant {
+        let meter = metrics.link_meter(peer);
+        let mut now = lock(&meter.recent).began;
+        for _ in 0..RECENT_SECONDS {
+            meter.count(now, [(class, None, 900)]);
+            meter.record_lags(now, lags);
+            now += Duration::from_secs(1);
+        }
+        now
+    }
+
     #[test]
     fn a_link_is_saturated_only_while_requests_fill_it_for_several_seconds() {
         assert!(load(900, 300, 3, 0).is_saturated);
@@ -288,18 +301,21 @@ mod tests {
     }
 
     #[test]
+    fn a_link_that_causes_rejections_is_saturated_even_if_most_of_its_bytes_are_bulk() {
+        let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
+        let mut peer = status().peers.remove(0);
+        (peer.link_saturated, peer.link_rejects_writes) = (true, true);
+        let now = fill(&metrics, peer.node, Class::Bulk, [LAG; 3]);
+        assert!(metrics.link_load(&peer, now).is_saturated);
+    }
+
+    #[test]
     fn a_transfer_from_the_peer_does_not_saturate_the_link_to_it() {
         let is_saturated = |bulk_lag| {
             let metrics = Arc::new(Metrics::new(names(), NodeId(0)));
             let mut peer = status().peers.remove(0);
             (peer.link_saturated, peer.sends_bulk) = (true, true);
-            let meter = metrics.link_meter(peer.node);
-            let mut now = lock(&meter.recent).began;
-            for _ in 0..RECENT_SECONDS {
-                meter.count(now, [(Class::Value, None, 900)]);
-                meter.record_lags(now, [LAG / 2, LAG, bulk_lag]);
-                now += Duration::from_secs(1);
-            }
+            let now = fill(&metrics, peer.node, Class::Value, [LAG / 2, LAG, bulk_lag]);
             metrics.link_load(&peer, now).is_saturated
         };
         assert!(!is_saturated(LAG / 2));

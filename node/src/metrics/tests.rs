@@ -106,6 +106,7 @@ pub(super) fn status() -> Status {
             staleness: None,
             shards_behind: 2,
             link_saturated: false,
+            link_rejects_writes: false,
             sends_bulk: false,
         }],
         shards: 208,

@@ -57,6 +57,7 @@ pub(crate) struct LinkLags {
     /// The window of the link to the peer, as last reported.
     pub(crate) window: usize,
     saturated_until: Duration,
+    rejects_until: Duration,
 }
 
 impl Default for LinkLags {
@@ -66,6 +67,7 @@ impl Default for LinkLags {
             incoming: Default::default(),
             window: FIRST_WINDOW_BYTES,
             saturated_until: Duration::ZERO,
+            rejects_until: Duration::ZERO,
         }
     }
 }
@@ -92,6 +94,16 @@ impl LinkLags {
     /// Whether requests have to wait for the link in either direction.
     pub(crate) fn is_saturated(&self, now: Duration) -> bool {
         now < self.saturated_until
+    }
+
+    /// Records that a write was rejected because of the links. It counts for this link only if it is saturated.
+    pub(crate) fn record_rejection(&mut self, now: Duration) {
+        self.rejects_until = self.saturated_until.min(now + LAG_CURRENT);
+    }
+
+    /// Whether writes were recently rejected while the link was saturated.
+    pub(crate) fn rejects_writes(&self, now: Duration) -> bool {
+        now < self.rejects_until
     }
 
     /// The time that a request of this class and its response would now spend in queues.
@@ -164,6 +176,8 @@ mod tests {
         ] {
             link.record(ms(at_ms), LinkReport::Incoming(values(lag_ms)));
             assert_eq!(link.is_saturated(ms(at_ms)), is_saturated, "{at_ms}");
+            link.record_rejection(ms(at_ms));
+            assert_eq!(link.rejects_writes(ms(at_ms)), is_saturated, "{at_ms}");
         }
     }
 }

@@ -243,6 +243,9 @@ impl Replica {
             coordinator.is_some_and(|it| it.link_use == LinkUse::Waiting && it.queue.contains(&id));
         if is_waiting && !self.may_be_applied(id) {
             self.refuse(step, id, Reason::Overloaded, SATURATED);
+            for peer in self.peers.values_mut() {
+                peer.link.record_rejection(step.now.monotonic);
+            }
             self.wake_waiting_rows(step);
         }
     }

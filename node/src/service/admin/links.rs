@@ -15,6 +15,9 @@ const LINKS_SHOWN: usize = 3;
 /// The most keyspaces that the description of a link names.
 const KEYSPACES_SHOWN: usize = 3;
 
+/// A shorter wait of bulk data can come from single large entries on a mostly empty link. In milliseconds.
+const BULK_WAIT_SHOWN_MS: u128 = 100;
+
 impl Service {
     /// Returns the warnings about saturated links, and the notes about links on which only bulk data waits.
     pub(super) fn link_findings(&self, peers: &[PeerStatus]) -> (Vec<String>, Vec<String>) {
@@ -48,7 +51,7 @@ fn describe(from: &str, to: &str, load: &LinkLoad) -> Option<String> {
             ),
             "write fewer bytes per second, or add bandwidth (see HansaLinkSaturated in docs/operate/runbooks.md)",
         )
-    } else if bulk > urgent.max(value) {
+    } else if bulk > urgent.max(value).max(BULK_WAIT_SHOWN_MS) {
         (
             format!("is full of bulk data, which waits {bulk} ms while requests pass it"),
             "no action is needed unless the replication lag keeps growing",
@@ -99,5 +102,6 @@ mod tests {
         let note = text(false, [30, 30, 2000]).unwrap();
         assert!(note.contains("bulk data, which waits 2000 ms"), "{note}");
         assert_eq!(text(false, [30, 30, 30]), None);
+        assert_eq!(text(false, [0, 0, 30]), None);
     }
 }
