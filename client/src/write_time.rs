@@ -4,7 +4,7 @@
 //! keeps the write back instead, the caller knows that it was not applied.
 //!
 //! In a lasting overload, the writes that wait for a slot would fill their whole deadline, and delay later writes for as long. So once a
-//! write has lost its time in that queue, the following writes are kept back if they have waited for more time than they have left.
+//! write has lost its time in that queue, the following writes are kept back if they have waited for a quarter of their time.
 
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl WriteTimes {
         let is_late = call.left < self.needed(class, round_trip, call.total);
         let until = &mut self.overloaded_until[class as usize];
         let is_overloaded = is_late || until.is_some_and(|it| now < it);
-        let is_excess = is_overloaded && call.queued > call.left;
+        let is_excess = is_overloaded && call.queued > call.total / 4;
         if is_excess {
             *until = Some(now + OVERLOAD_LASTS);
         }
@@ -123,10 +123,10 @@ mod tests {
             (0, 0, 10, false),
             (0, 4000, 1000, true),
             (0, 4990, 10, false),
-            (900, 2600, 2400, false),
-            (1800, 2400, 2600, true),
-            (1800, 2600, 2400, false),
-            (2800, 2600, 2400, true),
+            (900, 1300, 3700, false),
+            (1800, 1200, 3800, true),
+            (1800, 1300, 3700, false),
+            (2800, 1300, 3700, true),
         ] {
             let call = CallTimes {
                 total: ms(5000),

@@ -375,9 +375,9 @@ def test_long_wait_keeps_a_write_back_only_while_the_queue_makes_writes_late():
         (0.0, 0.0, 0.01, False),
         (0.0, 4.0, 1.0, True),
         (0.0, 4.99, 0.01, False),
-        (0.9, 2.6, 2.4, False),
-        (1.8, 2.4, 2.6, True),
-        (1.8, 2.6, 2.4, False),
-        (2.9, 2.6, 2.4, True),
+        (0.9, 1.3, 3.7, False),
+        (1.8, 1.2, 3.8, True),
+        (1.8, 1.3, 3.7, False),
+        (2.9, 1.3, 3.7, True),
     ]:
         assert health.admits(0.002, 5.0, queued, left, now) == is_sent, (now, queued)

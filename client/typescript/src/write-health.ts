@@ -38,7 +38,7 @@ export class WriteHealth {
   admits(roundTripMs: number, totalMs: number, queuedMs: number, leftMs: number): boolean {
     const now = performance.now();
     const isLate = leftMs < this.#neededMs(roundTripMs, totalMs);
-    const isExcess = (isLate || now < this.#overloadedUntil) && queuedMs > leftMs;
+    const isExcess = (isLate || now < this.#overloadedUntil) && queuedMs > totalMs / 4;
     if (isExcess) this.#overloadedUntil = now + OVERLOAD_LASTS_MS;
     return !isLate && !isExcess;
   }

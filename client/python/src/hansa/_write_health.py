@@ -53,7 +53,7 @@ class WriteHealth:
         In a lasting overload, the waiting writes would fill their whole timeout, and delay later writes for as long.
         """
         is_late = left < self._time_needed(round_trip, timeout)
-        is_excess = (is_late or now < self._overloaded_until) and queued > left
+        is_excess = (is_late or now < self._overloaded_until) and queued > timeout / 4
         if is_excess:
             self._overloaded_until = now + OVERLOAD_LASTS
         return not is_late and not is_excess
