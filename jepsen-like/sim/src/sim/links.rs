@@ -40,6 +40,8 @@ const RATES: [u64; 3] = [1_250_000, 2_500_000, 12_500_000];
 const REGION_RATE: u64 = 125_000_000;
 /// The range of a wire's buffer, in microseconds at the wire's rate.
 const BUFFER_US: (u64, u64) = (20_000, 300_000);
+/// The additional buffer in runs that need the full rate of a wire, in microseconds.
+const EXTRA_BUFFER_US: u64 = 200_000;
 /// The interval at which a frame tries to cross a cut, in microseconds.
 const RETRANSMIT_US: u64 = 200_000;
 /// The time at a cut after which keep-alive pings break a connection, in microseconds.
@@ -117,6 +119,12 @@ enum Frame {
 }
 
 impl Links {
+    /// Makes each buffer take about a round trip. The simulated connections do not slow down after an overflow, so a wire with a shorter
+    /// buffer overflows repeatedly, and carries less than half of its rate.
+    pub(super) fn deepen_buffers(&mut self) {
+        self.buffer_us += EXTRA_BUFFER_US;
+    }
+
     /// Draws the links of a seed, with a generator of their own.
     pub(super) fn draw(seed: u64) -> Links {
         let random = &mut Random::new(seed ^ 0x11c5);

@@ -46,9 +46,6 @@ const LARGE_BYTES: usize = 20_000;
 const IMPORTS_PER_SECOND: u64 = 20;
 /// The load of an import or an overload, as a multiple of the link's capacity.
 const EXCESS: u64 = 3;
-/// The additional buffer in runs with a transfer, in microseconds. F3 and F4 hold only if a buffer takes about a round trip, because the
-/// simulated connections do not slow down after an overflow.
-const EXTRA_BUFFER_US: u64 = 200_000;
 /// The lowest share of the link in F4, and of the peak in F6, in percent.
 const LEAST_PERCENT: u64 = 80;
 /// The most bytes in F5, in percent of the imported values. It allows for headers, and for the frames that a broken connection repeats.
@@ -211,7 +208,7 @@ impl Driver<'_> {
         };
         let factor = (links.bytes_per_second / IMPORTS_PER_SECOND) as usize / IMPORT_BYTES;
         links.scale = Scale::of_bulk(factor);
-        links.buffer_us += EXTRA_BUFFER_US;
+        links.deepen_buffers();
         self.world.divide_page_sizes(factor);
     }
 
@@ -313,6 +310,7 @@ impl Driver<'_> {
     fn overload(&mut self) {
         if let Some(links) = &mut self.world.links {
             (links.bytes_per_second, links.scale) = (RATES[0], Scale::of_bulk(1));
+            links.deepen_buffers();
         }
         self.wait(STARTUP_US);
         let writers = match self.random.chance(500) {
