@@ -8,12 +8,14 @@
 //! - A *frame* is what the caller sends at a time. It has whole messages, or one *part* of a large message.
 //! - A [`Mark`] on a frame asks the receiver for an acknowledgement. Bytes are *in flight* until a later mark is acknowledged.
 //! - The *window* is the limit on the bytes in flight. `window.rs` derives it from the acknowledgements, so no rate is configured.
+//! - The *bypass* is a second connection between regions, for urgent messages (`bypass.rs`).
 //! - The *lag* of a [`Class`] is the time that its oldest message has lost in queues. Both replicas get it in a [`LinkReport`].
 //!
 //! # Rules
 //!
 //! - While everything fits into the window, messages leave whole and in order.
 //! - Otherwise, urgent messages go first, and may exceed the window. Large requests get three quarters of the rest if bulk data waits too.
+//! - While large messages crowd the main connection, urgent messages take the bypass, up to half a window of them.
 //! - Within a class, the keyspaces take turns. The log entries of a keyspace stay in order.
 //! - A log entry is not queued twice: the reply to a pull replaces the queued pushes of its shard.
 //! - A large vote or answer to a read is dropped if it cannot start for seconds. A round ends with its fastest quorum, so the slowest link
@@ -23,6 +25,7 @@
 //! The replica uses the reports to suspend its timeouts (`replica/peer/lags.rs`), and to admit strong writes
 //! (`replica/strong/link_share.rs`).
 
+mod bypass;
 mod class;
 mod queues;
 #[cfg(test)]
@@ -32,24 +35,35 @@ mod window;
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use self::bypass::Bypass;
 use self::class::Role;
 pub use self::class::{Class, Label};
 use self::queues::{Queued, Queues};
 use self::window::Window;
 use crate::key::KeyspaceId;
 use crate::limits::flow::{
-    BULK_COST, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW, PASSING_FORWARDS_MAX,
-    QUEUED_MESSAGE_BYTES, SHARED_FRAME_BYTES, URGENT_HEADROOM_BYTES, VOTE_WAIT_MAX,
+    BULK_COST, CROWDED_BYTES, LEAST_LAG, MARK_INTERVAL, PART_BYTES_MAX, PARTS_PER_WINDOW,
+    PASSING_FORWARDS_MAX, QUEUED_MESSAGE_BYTES, SHARED_FRAME_BYTES, URGENT_BYTES_MAX,
+    URGENT_HEADROOM_BYTES, VOTE_WAIT_MAX,
 };
 use crate::message::Message;
 
 /// The lag of each class, in the order of [`Class::ALL`]. It is zero if the class does not have to wait.
 pub type Lags = [Duration; 3];
 
+/// One of a link's connections.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lane {
+    /// The connection that can carry any message.
+    Main,
+    /// The connection on which urgent messages pass large ones.
+    Bypass,
+}
+
 /// A request for an acknowledgement, which travels with a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mark {
-    /// The bytes that the link has sent, including this frame. The acknowledgement repeats the number.
+    /// The bytes that the lane has sent, including this frame. The acknowledgement repeats the number.
     pub sent_bytes: u64,
     /// The sender's lags. The receiver passes them to its replica in [`LinkReport::Incoming`].
     pub lags: Option<Lags>,
@@ -94,7 +108,7 @@ struct OpenMark {
     in_flight: usize,
 }
 
-/// The sending end of one connection. `T` is the caller's form of a message. Its times must be monotonic, and about
+/// The sending end of a link. `T` is the caller's form of a message. Its times must be monotonic, and about
 /// the time since 1970, so that all nodes measure their links at once.
 #[derive(Debug)]
 pub struct Link<T> {
@@ -113,6 +127,9 @@ pub struct Link<T> {
     passing_forwards: usize,
     /// `None` if the peer does not acknowledge marks.
     window: Option<Window>,
+    bypass: Option<Bypass<T>>,
+    /// The position up to which the main connection has sent bytes that were large or had to wait.
+    crowded_until: u64,
     marks: VecDeque<OpenMark>,
     sent_bytes: u64,
     acknowledged_bytes: u64,
@@ -137,6 +154,8 @@ impl<T> Default for Link<T> {
             is_urgent_backlogged: false,
             passing_forwards: 0,
             window: None,
+            bypass: None,
+            crowded_until: 0,
             marks: VecDeque::new(),
             sent_bytes: 0,
             acknowledged_bytes: 0,
@@ -155,9 +174,22 @@ impl<T> Link<T> {
         self.acknowledged_bytes = self.sent_bytes;
     }
 
-    /// Whether no message is queued.
+    /// Records that the bypass has connected, or has broken and lost its messages. The peer must acknowledge marks.
+    pub fn set_bypass(&mut self, is_open: bool) {
+        self.bypass = is_open.then(Bypass::default);
+    }
+
+    /// Whether the lane has something to send, now or once its window allows.
+    pub fn has_queued_on(&self, lane: Lane) -> bool {
+        match lane {
+            Lane::Main => self.memory > 0,
+            Lane::Bypass => self.bypass.as_ref().is_some_and(Bypass::has_frame),
+        }
+    }
+
+    /// Whether the peer has all messages once it has read the main connection's frames.
     pub fn is_empty(&self) -> bool {
-        self.memory == 0
+        self.memory == 0 && self.bypass.as_ref().is_none_or(|it| it.load() == 0)
     }
 
     /// Removes the shards whose entries are queued from a list of log positions, so that the peer does not pull those entries.
@@ -189,6 +221,10 @@ impl<T> Link<T> {
             bytes,
             since: now,
         };
+        if let Some(bypass) = self.bypass_for(class) {
+            bypass.push(queued);
+            return true;
+        }
         let fits = self.values.is_empty()
             && self.bulk.is_empty()
             && bytes <= self.part_bytes()
@@ -211,9 +247,28 @@ impl<T> Link<T> {
         true
     }
 
-    /// Takes the contents of the next frame: one piece, or several whole messages for which `can_share` holds. Returns `None` if nothing
-    /// may be sent until the next [`Link::push`] or [`Link::acknowledge`].
-    pub fn next_frame(&mut self, can_share: fn(&T) -> bool) -> Option<Vec<Piece<T>>> {
+    /// Returns the bypass if a message of this class takes it now.
+    fn bypass_for(&mut self, class: Class) -> Option<&mut Bypass<T>> {
+        let is_wanted = class == Class::Urgent && self.is_crowded();
+        let most = (self.window.as_ref()?.estimate() / 2).min(URGENT_HEADROOM_BYTES);
+        let bypass = self.bypass.as_mut();
+        bypass.filter(|it| is_wanted && it.load() < most)
+    }
+
+    /// Whether TCP may be holding back large messages on the main connection.
+    fn is_crowded(&self) -> bool {
+        let has_large = self.crowded_until > self.acknowledged_bytes;
+        (has_large && self.in_flight() >= CROWDED_BYTES)
+            || !self.values.is_empty()
+            || !self.bulk.is_empty()
+    }
+
+    /// Takes the contents of a lane's next frame: one piece, or several whole messages for which `can_share` holds. A frame that only
+    /// measures the round trip has no pieces. Returns `None` if nothing may be sent until the next [`Link::push`] or [`Link::acknowledge`].
+    pub fn next_frame(&mut self, lane: Lane, can_share: fn(&T) -> bool) -> Option<Vec<Piece<T>>> {
+        if lane == Lane::Bypass {
+            return self.bypass.as_mut()?.next_frame();
+        }
         let first = self.pop(None)?;
         let is_shared = first.left == 0 && first.message.as_ref().is_some_and(can_share);
         let most = self.part_bytes().min(SHARED_FRAME_BYTES);
@@ -254,11 +309,17 @@ impl<T> Link<T> {
         };
         self.memory -= piece.bytes + usize::from(piece.left == 0) * QUEUED_MESSAGE_BYTES;
         self.count_served(class, piece.bytes);
+        if class != Class::Urgent || piece.bytes > URGENT_BYTES_MAX {
+            self.crowded_until = self.sent_bytes + 1;
+        }
         Some(piece)
     }
 
     /// Records a frame that the caller is about to send. Returns the mark to send with it.
-    pub fn sent(&mut self, now: Duration, bytes: usize) -> Option<Mark> {
+    pub fn sent(&mut self, lane: Lane, now: Duration, bytes: usize) -> Option<Mark> {
+        if lane == Lane::Bypass {
+            return Some(self.bypass.as_mut()?.sent(now, bytes));
+        }
         self.sent_bytes += bytes as u64;
         let (sent_bytes, (marked_bytes, marked_at)) = (self.sent_bytes, self.marked);
         let is_due = sent_bytes - marked_bytes >= self.part_bytes() as u64 / 2
@@ -276,7 +337,16 @@ impl<T> Link<T> {
     }
 
     /// Handles the acknowledgement of a mark, and of all earlier ones. Returns the report for this node's replica.
-    pub fn acknowledge(&mut self, now: Duration, sent_bytes: u64) -> Option<LinkReport> {
+    pub fn acknowledge(
+        &mut self,
+        lane: Lane,
+        now: Duration,
+        sent_bytes: u64,
+    ) -> Option<LinkReport> {
+        if lane == Lane::Bypass {
+            self.bypass.as_mut()?.acknowledge(now, sent_bytes);
+            return None;
+        }
         let count = self.marks.partition_point(|it| it.sent_bytes <= sent_bytes);
         let mark = self.marks.drain(..count).next_back()?;
         self.memory -= self.values.remove_stale(now.saturating_sub(VOTE_WAIT_MAX));
@@ -286,8 +356,14 @@ impl<T> Link<T> {
             false => self.limit(Class::Bulk),
         } + acknowledged / 2;
         self.acknowledged_bytes = mark.sent_bytes;
-        let window = self.window.as_mut()?;
-        window.sample(now, mark.in_flight, now.saturating_sub(mark.sent_at));
+        let is_crowded = self.is_crowded();
+        let bypass = self.bypass.as_mut().filter(|_| is_crowded);
+        let network_trip = bypass.map_or(Duration::MAX, |bypass| {
+            bypass.probe(now);
+            bypass.trip(now)
+        });
+        let (window, trip) = (self.window.as_mut()?, now.saturating_sub(mark.sent_at));
+        window.sample(now, mark.in_flight, trip, network_trip);
         let (window, lags) = (window.estimate(), self.lags(now));
         is_news(&mut self.has_reported_lag, lags).then_some(LinkReport::Outgoing { lags, window })
     }

@@ -248,9 +248,9 @@ pub(crate) const CLIENT_CONNECTIONS_MAX: usize = 16_384;
 /// hyper's own limit on the buffer would also reject requests with large headers.
 pub(crate) const HTTP_READ_BYTES_MAX: usize = 12 << 10;
 
-/// Concurrent peer connections of one node. Further connections are closed. Each peer needs two, because it may reconnect before its old
-/// connection is closed. Peers also get at most a quarter of the process's file descriptors.
-pub(crate) const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
+/// Concurrent peer connections of one node. Further connections are closed. A peer in another region has two, and may reconnect before they
+/// are closed. Peers also get at most a quarter of the process's file descriptors.
+pub(crate) const PEER_CONNECTIONS_MAX: usize = 4 * NODES_MAX;
 
 /// Concurrent connections to metrics, `/healthz`, the console and the HTTP gateway. Further connections are closed. A sixteenth of this
 /// limit is reserved for `/healthz` and `/metrics`.

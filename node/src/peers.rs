@@ -1,6 +1,6 @@
 //! Links to the other nodes, which carry the core's messages.
 //!
-//! A *link* is a gRPC stream that carries messages in one direction. A node dials every peer and sends only on the
+//! A *link* carries messages in one direction. It is a gRPC stream, and between regions also a second one for urgent messages. A node dials every peer and sends only on the
 //! streams that it opened. It receives on the streams that its peers opened. A network failure in one direction
 //! therefore stops only one of the two links. A broken link is redialed after a jittered pause that doubles up to
 //! [`RECONNECT_PAUSE_MAX`](crate::limits::RECONNECT_PAUSE_MAX).
@@ -301,6 +301,7 @@ impl Peers {
 #[cfg(test)]
 mod tests {
     use hansa_consistency::clock::Hlc;
+    use hansa_consistency::flow::Lane;
     use hansa_consistency::key::{ClusterId, KeyspaceId, Row};
     use hansa_consistency::message::{Message, Snapshot};
 
@@ -312,7 +313,8 @@ mod tests {
         let (me, peer) = (NodeId(0), NodeId(1));
         let metrics = Arc::new(Metrics::new(names(), me));
         let outboxes = Outboxes::new(&LiveNames::new(names()), me, metrics.clone());
-        let stream = Arc::clone(&outboxes.boxes.borrow()[&peer]).open();
+        let outbox = Arc::clone(&outboxes.boxes.borrow()[&peer]);
+        outbox.open();
         let row = Row::new(KeyspaceId(0), 64, b"k", b"", None).unwrap();
         let long = Message::Snapshot(Snapshot {
             shard: row.shard(),
@@ -338,10 +340,7 @@ mod tests {
             };
             outboxes.send(peer, envelope);
         }
-        let first = Arc::clone(&outboxes.boxes.borrow()[&peer])
-            .next(stream)
-            .await
-            .unwrap();
+        let first = outbox.next(outbox.reader(Lane::Main)).await.unwrap();
         let kind = first[0].message.as_ref().unwrap().kind;
         assert_eq!(kind, Message::StartAsk.name());
         assert!(

@@ -62,7 +62,8 @@ impl Path {
             self.now_ms += 1;
             let now = ms(self.now_ms);
             while let Some(mark) = self.acknowledgements.pop_front_if(|it| it.0 <= self.now_ms) {
-                self.reports += usize::from(self.link.acknowledge(now, mark.1).is_some());
+                self.reports +=
+                    usize::from(self.link.acknowledge(Lane::Main, now, mark.1).is_some());
             }
             if self.now_ms.is_multiple_of(50) {
                 self.link.push(now, Label::CONTROL, 200, self.now_ms);
@@ -88,7 +89,7 @@ impl Path {
         if let (Class::Urgent, Some(since_ms)) = (piece.class, piece.message) {
             self.urgent_wait_ms = self.urgent_wait_ms.max(left_at_ms - since_ms);
         }
-        if let Some(mark) = self.link.sent(ms(self.now_ms), piece.bytes) {
+        if let Some(mark) = self.link.sent(Lane::Main, ms(self.now_ms), piece.bytes) {
             let at_ms = left_at_ms + self.round_trip_ms;
             self.acknowledgements.push_back((at_ms, mark.sent_bytes));
         }
@@ -178,7 +179,7 @@ fn share_a_wire(links: usize, bytes_per_ms: u64) -> (f64, u64) {
             while let Some(mark) =
                 marks.pop_front_if(|it| it.is_returning && it.arrives_us <= now_us)
             {
-                link.acknowledge(now, mark.sent_bytes);
+                link.acknowledge(Lane::Main, now, mark.sent_bytes);
                 trips_us.extend(is_counted.then_some(now_us - mark.sent_us));
             }
             if link.bulk.bytes() < 1 << 20 {
@@ -188,12 +189,15 @@ fn share_a_wire(links: usize, bytes_per_ms: u64) -> (f64, u64) {
                 let busy_us = &mut busy_until_us[number % 2];
                 *busy_us = now_us.max(*busy_us) + piece.bytes as u64 * 1000 / bytes_per_ms;
                 sent += usize::from(is_counted && number % 2 == 0) * piece.bytes;
-                marks.extend(link.sent(now, piece.bytes).map(|it| Travelling {
-                    sent_us: now_us,
-                    arrives_us: *busy_us + delay_us,
-                    sent_bytes: it.sent_bytes,
-                    is_returning: false,
-                }));
+                marks.extend(
+                    link.sent(Lane::Main, now, piece.bytes)
+                        .map(|it| Travelling {
+                            sent_us: now_us,
+                            arrives_us: *busy_us + delay_us,
+                            sent_bytes: it.sent_bytes,
+                            is_returning: false,
+                        }),
+                );
             }
         }
     }
@@ -217,12 +221,12 @@ fn the_queues_of_links_that_share_a_wire_do_not_grow_over_time() {
 fn full() -> Link<u64> {
     let mut link = Link::default();
     link.start(false);
-    link.sent(ms(0), 1 << 16);
+    link.sent(Lane::Main, ms(0), 1 << 16);
     link
 }
 
 fn drain(link: &mut Link<u64>) -> Vec<u64> {
-    link.acknowledge(ms(90), u64::MAX);
+    link.acknowledge(Lane::Main, ms(90), u64::MAX);
     let messages = std::iter::from_fn(|| link.pop(None)).filter_map(|it| it.message);
     let messages = messages.collect();
     assert!(link.is_empty());
@@ -289,10 +293,10 @@ fn votes_and_answers_to_reads_that_cannot_start_for_seconds_are_dropped() {
     for (number, (at, role, keyspace)) in messages.into_iter().enumerate() {
         assert!(link.push(ms(at), label(role, keyspace), 50_000, number as u64));
     }
-    link.acknowledge(ms(2000), u64::MAX);
+    link.acknowledge(Lane::Main, ms(2000), u64::MAX);
     assert_eq!(link.pop(None).unwrap().message, Some(0));
-    link.sent(ms(2000), 1 << 16);
-    link.acknowledge(ms(4000), u64::MAX);
+    link.sent(Lane::Main, ms(2000), 1 << 16);
+    link.acknowledge(Lane::Main, ms(4000), u64::MAX);
     assert_eq!(drain(&mut link), [3, 4, 5]);
 }
 
@@ -337,7 +341,7 @@ fn a_peer_that_acknowledges_nothing_gets_whole_messages_in_order() {
     let mut link = Link::default();
     link.push(ms(0), label(Role::Copy, 0), 1 << 20, 1);
     link.push(ms(0), Label::CONTROL, 100, 2);
-    assert_eq!(link.sent(ms(0), 10 << 20), None);
+    assert_eq!(link.sent(Lane::Main, ms(0), 10 << 20), None);
     assert_eq!(
         link.pop(None).map(|it| (it.message, it.left)),
         Some((Some(1), 0))

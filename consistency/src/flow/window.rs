@@ -5,6 +5,10 @@
 //! spare capacity, `t` is the base, so the window grows. Once the link is full, `t` grows with `n`, so the window stays. This is the rule of
 //! FAST TCP (Wei et al. 2006). Like LEDBAT (RFC 6817), it yields to a growing delay before the network drops packets.
 //!
+//! Only the network's queue delays urgent messages, because they pass a backlog in TCP on the bypass. And a network with a short buffer
+//! drops packets before it has a noticeable queue. TCP then needs several round trips of data to keep the link full while it repairs the
+//! losses. So if the bypass has a shorter round trip, that one is `t`, up to a limit on the backlog.
+//!
 //! Two rules come from BBR (Cardwell et al. 2016). The window shrinks only if the link had a queue for a whole period, so an idle link
 //! keeps its window. And a link that is never empty pauses briefly to measure its base, because the route may have changed.
 //!
@@ -14,8 +18,8 @@
 use std::time::Duration;
 
 use crate::limits::flow::{
-    EPOCH_S, FIRST_WINDOW_BYTES, LEAST_QUEUEING, LEAST_WINDOW_BYTES, REGION_WINDOW_BYTES,
-    WINDOW_BYTES_MAX, WINDOW_PERIOD_MIN, WINDOW_STEP_BYTES,
+    BACKLOG_TRIPS, EPOCH_S, FIRST_WINDOW_BYTES, LEAST_QUEUEING, LEAST_WINDOW_BYTES,
+    REGION_WINDOW_BYTES, WINDOW_BYTES_MAX, WINDOW_PERIOD_MIN, WINDOW_STEP_BYTES,
 };
 
 #[derive(Debug)]
@@ -102,17 +106,24 @@ impl Window {
         (self.base / 4).max(LEAST_QUEUEING)
     }
 
-    /// Takes the round trip of a mark that was sent with this many bytes in flight.
-    pub(super) fn sample(&mut self, now: Duration, in_flight: usize, trip: Duration) {
+    /// Takes the round trip of a mark that was sent with this many bytes in flight, and the current round trip of the bypass.
+    pub(super) fn sample(
+        &mut self,
+        now: Duration,
+        in_flight: usize,
+        trip: Duration,
+        network_trip: Duration,
+    ) {
         if now.as_secs() / EPOCH_S != self.epoch.0 {
             self.begin_epoch(now);
         }
-        self.base = self.base.min(trip);
         // On a mostly empty link, the cause of a delay is jitter or a busy CPU.
         self.newest_trip = match in_flight >= self.bytes / 2 {
             true => trip,
             false => Duration::ZERO,
         };
+        let trip = network_trip.clamp(trip / BACKLOG_TRIPS, trip);
+        self.base = self.base.min(trip);
         self.epoch.1 = self.epoch.1.min(trip);
         let horizon = self.base + self.queueing();
         let fastest_growth = in_flight + in_flight / 2;

@@ -38,6 +38,15 @@ pub(crate) const WINDOW_PERIOD_MIN: Duration = Duration::from_millis(200);
 /// The interval at which a link measures its base again, in seconds. That costs a full link about 3% of its capacity.
 pub(crate) const EPOCH_S: u64 = 10;
 
+/// The most that a backlog in TCP may stretch a link's round trip. A retransmission that is lost again takes three round trips.
+pub(crate) const BACKLOG_TRIPS: u32 = 3;
+
+/// The bytes in flight from which large messages crowd a connection. It is about TCP's first window.
+pub(crate) const CROWDED_BYTES: usize = 16 << 10;
+
+/// The interval at which the bypass measures the round trip while the main connection is crowded.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The number of parts that fill a window.
 pub(crate) const PARTS_PER_WINDOW: usize = 16;
 

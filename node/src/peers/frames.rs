@@ -15,7 +15,7 @@ use hansa_proto::v1::peer_frame::Body;
 use hansa_proto::v1::{PeerEnvelopeWithRequestIds, PeerFrame, PeerMark, PeerPart};
 use prost::Message as _;
 
-use super::outbox::{Outbox, Parcel};
+use super::outbox::{Outbox, Parcel, Reader};
 use super::packed_rows::pack_rows;
 use super::request_ids::QueuedRequestIds;
 use crate::limits::MESSAGE_BYTES_MAX;
@@ -53,7 +53,7 @@ struct Unsent {
 /// The frames of one stream.
 pub(super) struct Frames {
     outbox: Arc<Outbox>,
-    stream: u64,
+    reader: Reader,
     traffic: Traffic,
     meter: LinkMeter,
     request_ids: RequestIdEncoder,
@@ -63,14 +63,14 @@ pub(super) struct Frames {
 impl Frames {
     pub(super) fn new(
         outbox: Arc<Outbox>,
-        stream: u64,
+        reader: Reader,
         traffic: Traffic,
         meter: LinkMeter,
         peers: usize,
     ) -> Frames {
         Frames {
             outbox,
-            stream,
+            reader,
             traffic,
             meter,
             request_ids: RequestIdEncoder::new(peers),
@@ -80,9 +80,12 @@ impl Frames {
 
     /// Waits for the next frame. Returns `None` when the stream has ended.
     pub(super) async fn next(&mut self) -> Option<PeerFrame> {
-        let mut pieces = self.outbox.next(self.stream).await?;
+        let mut pieces = self.outbox.next(self.reader).await?;
         let (body, bytes);
-        if let [
+        if pieces.is_empty() {
+            let mark = self.outbox.sent(self.reader, 0).map(encode_mark);
+            return Some(PeerFrame { body: None, mark });
+        } else if let [
             Piece {
                 class, keyspace, ..
             },
@@ -101,7 +104,7 @@ impl Frames {
         self.traffic.count_bytes(bytes);
         Some(PeerFrame {
             body: Some(body),
-            mark: self.outbox.sent(self.stream, bytes).map(encode_mark),
+            mark: self.outbox.sent(self.reader, bytes).map(encode_mark),
         })
     }
 
@@ -201,6 +204,7 @@ impl Assembly {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use hansa_consistency::flow::Lane;
     use hansa_consistency::key::{ClusterId, KeyspaceId, NodeId, ShardId};
     use hansa_consistency::message::{Envelope, Message, Run};
     use hansa_consistency::version::Origin;
@@ -256,9 +260,10 @@ mod tests {
         let meter = metrics.link_meter(PEER);
         let outboxes = Outboxes::new(&names().into(), NodeId(0), metrics);
         let outbox = Arc::clone(&outboxes.boxes.borrow()[&PEER]);
-        let stream = outbox.open();
+        outbox.open();
+        let reader = outbox.reader(Lane::Main);
         outbox.start_flow_control(false);
-        (outboxes, Frames::new(outbox, stream, traffic, meter, 2))
+        (outboxes, Frames::new(outbox, reader, traffic, meter, 2))
     }
 
     /// Receives and acknowledges frames until none is left. Returns the messages of each frame that completes some.
@@ -266,7 +271,7 @@ mod tests {
         let mut received = Vec::new();
         while let Some(frame) = frames.next().now_or_never().flatten() {
             if let Some(mark) = frame.mark {
-                frames.outbox.acknowledge(mark.sent_bytes);
+                frames.outbox.acknowledge(Lane::Main, mark.sent_bytes);
             }
             let body = match frame.body {
                 Some(Body::Part(it)) => assembly.add(it.queue, &it.data, it.last).unwrap(),
@@ -311,7 +316,7 @@ mod tests {
         }
         assert!(sent_bytes < 100_000, "{sent_bytes}");
         outboxes.send(PEER, envelope(Message::StartAsk));
-        frames.outbox.acknowledge(sent_bytes);
+        frames.outbox.acknowledge(Lane::Main, sent_bytes);
         let received = receive(&mut frames, &mut assembly).concat();
         assert!(received == [envelope(Message::StartAsk), medium, large]);
         assert_eq!((assembly.bytes, frames.unsent.len()), (0, 0));

@@ -1,15 +1,17 @@
 //! The sending end of one link: connects, performs the handshake, sends until the link breaks, and reconnects after a
 //! pause.
 //!
-//! A link is a gRPC stream that carries this node's messages to one peer. The *driver* is the thread that produces those messages. The
+//! A link is a gRPC stream that carries this node's messages to one peer. A link between regions also has a *bypass*: a second connection,
+//! on which urgent messages pass large ones. The link works without it. The *driver* is the thread that produces those messages. The
 //! cluster's *configuration* is the versioned topology on which all nodes agree, and may differ from this node's topology file.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
-use hansa_consistency::flow::LinkReport;
+use hansa_consistency::flow::{Lane, LinkReport};
 use hansa_consistency::key::NodeId;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::{PeerFrame, PeerHello, peer_frame};
@@ -71,6 +73,9 @@ pub(super) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Erro
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
+
+/// The peer's further frames, and its handshake.
+type Connected = (Streaming<PeerFrame>, PeerHello);
 
 /// Why a link is down.
 #[derive(Debug, thiserror::Error)]
@@ -183,8 +188,8 @@ impl Link {
 
     /// Connects once, and runs the link until it breaks. Sets `stood` if the link was established.
     async fn keep(&self, address: &str, stood: &mut bool) -> LinkError {
-        let mut incoming = match self.connect(address).await {
-            Ok(incoming) => incoming,
+        let (incoming, hello) = match self.connect(address, Lane::Main).await {
+            Ok(connected) => connected,
             Err(broken) => {
                 self.outbox.close();
                 self.share_channel(None);
@@ -192,30 +197,52 @@ impl Link {
             }
         };
         *stood = true;
-        let standing = LinkUpGuard::begin(self);
+        let is_in_region = self.service.names().region_of(self.peer) == self.service.region();
+        if hello.acknowledges {
+            self.outbox.start_flow_control(is_in_region);
+        }
+        let _standing = LinkUpGuard::begin(self);
         tracing::info!(peer = self.peer_name(), "peer link is up");
+        tokio::select! {
+            broken = self.read(Lane::Main, incoming) => broken,
+            never = self.keep_bypass(address), if hello.acknowledges && !is_in_region => match never {},
+        }
+    }
+
+    async fn keep_bypass(&self, address: &str) -> Infallible {
+        loop {
+            let broken = match self.connect(address, Lane::Bypass).await {
+                Ok((incoming, _)) => self.read(Lane::Bypass, incoming).await,
+                Err(broken) => broken,
+            };
+            self.outbox.set_bypass(false);
+            tracing::debug!(peer = self.peer_name(), why = %broken, "the bypass of a peer link is down");
+            tokio::time::sleep(RECONNECT_PAUSE_MAX).await;
+        }
+    }
+
+    /// Handles the peer's frames until the connection breaks.
+    async fn read(&self, lane: Lane, mut incoming: Streaming<PeerFrame>) -> LinkError {
         let meter = self.metrics.link_meter(self.peer);
-        let broken = loop {
+        loop {
             match incoming.message().await {
                 Ok(Some(frame)) => match frame.body {
                     Some(peer_frame::Body::Received(sent_bytes)) => {
-                        if let Some(report) = self.outbox.acknowledge(sent_bytes) {
+                        if let Some(report) = self.outbox.acknowledge(lane, sent_bytes) {
                             if let LinkReport::Outgoing { lags, .. } = report {
                                 meter.record_lags(Instant::now(), lags);
                             }
                             self.driver.link_busy(self.peer, report);
                         }
                     }
-                    Some(peer_frame::Body::Closing(_)) => self.finish().await,
+                    Some(peer_frame::Body::Closing(_)) if lane == Lane::Main => self.finish().await,
                     // Ignore other frames, which may come from a newer version.
                     _ => {}
                 },
-                Ok(None) => break LinkError::Ended,
-                Err(status) => break status.into(),
+                Ok(None) => return LinkError::Ended,
+                Err(status) => return status.into(),
             }
-        };
-        drop(standing);
-        broken
+        }
     }
 
     /// Ends the stream to a peer that is shutting down, after sending every request that the core has already forwarded to that peer.
@@ -228,42 +255,43 @@ impl Link {
     }
 
     /// Connects and performs the handshake.
-    async fn connect(&self, address: &str) -> Result<Streaming<PeerFrame>, LinkError> {
+    async fn connect(&self, address: &str, lane: Lane) -> Result<Connected, LinkError> {
         let endpoint = endpoint(address)?;
         let Some(certs) = &self.certs else {
-            return self.greet(endpoint.connect().await?).await;
+            return self.greet(endpoint.connect().await?, lane).await;
         };
         let dialler = certs.dialler(&self.peer_name())?;
         let secured = endpoint.connect_with_connector(dialler.clone()).await;
         if secured.is_ok() || !certs.plain_links() {
-            return self.greet(secured?).await;
+            return self.greet(secured?, lane).await;
         }
         // While a cluster migrates to TLS, a peer may not have its certificates yet. TLS may also have failed because the peer was still
         // starting, and a plaintext link would never be upgraded. So try TLS again once the peer has answered.
-        let incoming = self.greet(endpoint.connect().await?).await?;
+        let connected = self.greet(endpoint.connect().await?, lane).await?;
         match endpoint.connect_with_connector(dialler).await {
             Ok(_) => Err(LinkError::Secured),
-            Err(_) => Ok(incoming),
+            Err(_) => Ok(connected),
         }
     }
 
-    async fn greet(&self, channel: Channel) -> Result<Streaming<PeerFrame>, LinkError> {
+    async fn greet(&self, channel: Channel, lane: Lane) -> Result<Connected, LinkError> {
         let mut client = PeerClient::new(channel.clone())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let greet = async {
             self.introduce(&mut client).await?;
-            let number = self.outbox.open();
+            match lane {
+                Lane::Main => self.outbox.open(),
+                Lane::Bypass => self.outbox.set_bypass(true),
+            }
             let known = peer_frame::Body::Known(self.service.known());
             self.outbox.push_control("known", known);
-            let mut incoming = client.link(self.outgoing(number)).await?.into_inner();
-            if self.read_hello(&mut incoming).await?.acknowledges {
-                let region = self.service.names().region_of(self.peer);
-                self.outbox
-                    .start_flow_control(region == self.service.region());
+            let mut incoming = client.link(self.outgoing(lane)).await?.into_inner();
+            let hello = self.read_hello(&mut incoming).await?;
+            if lane == Lane::Main {
+                self.share_channel(Some(channel));
             }
-            self.share_channel(Some(channel));
-            Ok(incoming)
+            Ok((incoming, hello))
         };
         let greeted = tokio::time::timeout(HELLO_WITHIN, greet).await;
         greeted.unwrap_or(Err(LinkError::Silent))
@@ -331,12 +359,13 @@ impl Link {
     }
 
     /// The outgoing frames: the handshake, and then the messages from the outbox.
-    fn outgoing(&self, number: u64) -> impl stream::Stream<Item = PeerFrame> + Send + use<> {
+    fn outgoing(&self, lane: Lane) -> impl stream::Stream<Item = PeerFrame> + Send + use<> {
         let hello = frame(peer_frame::Body::Hello(self.greeting.hello()));
         let traffic = self.metrics.traffic(self.peer, Direction::Sent);
         let peers = self.service.names().members().count().saturating_sub(1);
         let meter = self.metrics.link_meter(self.peer);
-        let frames = Frames::new(Arc::clone(&self.outbox), number, traffic, meter, peers);
+        let reader = self.outbox.reader(lane);
+        let frames = Frames::new(Arc::clone(&self.outbox), reader, traffic, meter, peers);
         let messages = stream::unfold(frames, |mut frames| async move {
             Some((frames.next().await?, frames))
         });

@@ -3,15 +3,15 @@
 //! While the link is down, the outbox is closed and drops every message, because most messages would be obsolete by the
 //! time the link returned.
 //!
-//! A *parcel* is one queued message. A *stream* is one connection's reader of the outbox. Each reconnection starts a stream with a new
-//! number.
+//! A *parcel* is one queued message. A *stream* is one connection's reader of the outbox. Each reconnection of the main lane starts a stream
+//! with a new number, which the bypass shares.
 //!
 //! Consecutive messages of log replication share a frame (`wire/packed.rs`). No message waits for that frame to fill.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use hansa_consistency::flow::{Label, Link, LinkReport, Mark, Piece};
+use hansa_consistency::flow::{Label, Lane, Link, LinkReport, Mark, Piece};
 use hansa_consistency::message::Message;
 use hansa_proto::v1::peer_frame::Body;
 use tokio::sync::Notify;
@@ -65,10 +65,30 @@ struct Inner {
     /// The number of the stream that drains the outbox, or 0 if the outbox is closed.
     stream: u64,
     streams: u64,
+    /// The number of times that the bypass has connected or broken.
+    bypasses: u64,
     /// Whether the stream ends after the queued parcels.
     is_finishing: bool,
-    /// Whether the stream has found nothing to send, and waits for a notification.
-    is_waiting: bool,
+    /// Whether each lane has found nothing to send, and waits for a notification.
+    is_waiting: [bool; 2],
+}
+
+/// Identifies one connection of one lane.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Reader {
+    lane: Lane,
+    stream: u64,
+    bypass: u64,
+}
+
+impl Inner {
+    fn reader(&self, lane: Lane) -> Reader {
+        Reader {
+            lane,
+            stream: self.stream,
+            bypass: u64::from(lane == Lane::Bypass) * self.bypasses,
+        }
+    }
 }
 
 impl Outbox {
@@ -77,20 +97,32 @@ impl Outbox {
         lock(&self.inner)
     }
 
-    /// Opens an empty outbox for a new stream, and returns the stream's number. Older streams receive no more parcels.
-    pub(super) fn open(&self) -> u64 {
+    /// Opens an empty outbox for a new stream. Older streams receive no more parcels.
+    pub(super) fn open(&self) {
         let mut inner = self.lock();
         (inner.link, inner.clock) = Default::default();
         inner.is_finishing = false;
         inner.streams += 1;
         inner.stream = inner.streams;
         self.changed.notify_waiters();
-        inner.stream
     }
 
     /// Limits the current stream to the link's capacity. The peer must acknowledge marks.
     pub(super) fn start_flow_control(&self, is_in_region: bool) {
         self.lock().link.start(is_in_region);
+    }
+
+    /// Records that the bypass has connected or broken.
+    pub(super) fn set_bypass(&self, is_open: bool) {
+        let mut inner = self.lock();
+        inner.link.set_bypass(is_open);
+        inner.bypasses += 1;
+        self.changed.notify_waiters();
+    }
+
+    /// The reader for a connection that starts now. It ends when its lane is closed or replaced.
+    pub(super) fn reader(&self, lane: Lane) -> Reader {
+        self.lock().reader(lane)
     }
 
     /// Discards the queued parcels, and drops new parcels until the outbox is reopened.
@@ -150,47 +182,49 @@ impl Outbox {
         self.push(Label::CONTROL, bytes, parcel)
     }
 
-    /// Records a frame that a stream is about to send. Returns the mark to send with it.
-    pub(super) fn sent(&self, stream: u64, bytes: usize) -> Option<Mark> {
-        let mut inner = Some(self.lock()).filter(|it| it.stream == stream)?;
+    /// Records a frame that a reader is about to send. Returns the mark to send with it.
+    pub(super) fn sent(&self, reader: Reader, bytes: usize) -> Option<Mark> {
+        let mut inner = Some(self.lock()).filter(|it| it.reader(reader.lane) == reader)?;
         let now = inner.clock.now();
-        inner.link.sent(now, bytes)
+        inner.link.sent(reader.lane, now, bytes)
     }
 
     /// Handles the peer's acknowledgement of a mark. Returns the report for the driver.
-    pub(super) fn acknowledge(&self, sent_bytes: u64) -> Option<LinkReport> {
+    pub(super) fn acknowledge(&self, lane: Lane, sent_bytes: u64) -> Option<LinkReport> {
         let mut inner = self.lock();
         let now = inner.clock.now();
-        let report = inner.link.acknowledge(now, sent_bytes);
+        let report = inner.link.acknowledge(lane, now, sent_bytes);
         self.wake(inner);
         report
     }
 
     fn wake(&self, mut inner: MutexGuard<'_, Inner>) {
-        if !inner.link.is_empty() && std::mem::take(&mut inner.is_waiting) {
+        let has_work = |lane| inner.is_waiting[lane as usize] && inner.link.has_queued_on(lane);
+        if has_work(Lane::Main) || has_work(Lane::Bypass) || inner.is_finishing {
+            inner.is_waiting = [false; 2];
             drop(inner);
             self.changed.notify_waiters();
         }
     }
 
-    /// The contents of a stream's next frame; `None` when another stream has taken its place, the link is down, or the outbox is finished.
-    pub(super) async fn next(&self, stream: u64) -> Option<Vec<Piece<Parcel>>> {
+    /// The contents of a reader's next frame; `None` when another reader has taken its place, the link is down, or the outbox is finished.
+    pub(super) async fn next(&self, reader: Reader) -> Option<Vec<Piece<Parcel>>> {
         loop {
             // Create the notification future before the check, so that a push after the check is not missed. It takes no lock until it is
             // polled.
             let changed = self.changed.notified();
             {
                 let mut inner = self.lock();
-                if inner.stream != stream {
+                if inner.reader(reader.lane) != reader {
                     return None;
                 }
-                if let Some(pieces) = inner.link.next_frame(Parcel::is_packed) {
+                if let Some(pieces) = inner.link.next_frame(reader.lane, Parcel::is_packed) {
                     return Some(pieces);
                 }
                 if inner.is_finishing && inner.link.is_empty() {
                     return None;
                 }
-                inner.is_waiting = true;
+                inner.is_waiting[reader.lane as usize] = true;
             }
             changed.await;
         }
@@ -208,7 +242,12 @@ mod tests {
         outbox.push_control("test", Body::Received(number))
     }
 
-    async fn next(outbox: &Outbox, stream: u64) -> Option<Body> {
+    fn open(outbox: &Outbox) -> Reader {
+        outbox.open();
+        outbox.reader(Lane::Main)
+    }
+
+    async fn next(outbox: &Outbox, stream: Reader) -> Option<Body> {
         Some(outbox.next(stream).await?.remove(0).message?.body)
     }
 
@@ -216,11 +255,11 @@ mod tests {
     async fn a_closed_outbox_drops_messages_and_a_new_stream_starts_empty() {
         let outbox = Outbox::default();
         assert!(!push(&outbox, 1));
-        let first = outbox.open();
+        let first = open(&outbox);
         assert!(push(&outbox, 1));
         outbox.close();
         assert!(outbox.next(first).await.is_none());
-        let second = outbox.open();
+        let second = open(&outbox);
         assert!(push(&outbox, 7));
         assert_eq!(next(&outbox, first).await, None, "taken by the old stream");
         assert_eq!(next(&outbox, second).await, Some(Body::Received(7)));
@@ -229,22 +268,42 @@ mod tests {
     #[tokio::test]
     async fn a_finished_outbox_delivers_its_queue_and_then_ends_the_stream() {
         let outbox = Outbox::default();
-        let stream = outbox.open();
+        let stream = open(&outbox);
         assert!(push(&outbox, 3));
-        assert_eq!(outbox.finish(), stream);
+        assert_eq!(outbox.finish(), stream.stream);
         assert!(!push(&outbox, 4));
         assert_eq!(next(&outbox, stream).await, Some(Body::Received(3)));
         assert!(outbox.next(stream).await.is_none());
         outbox.close();
-        outbox.closed(stream).await;
+        outbox.closed(stream.stream).await;
         outbox.open();
         assert!(push(&outbox, 5));
     }
 
     #[tokio::test]
+    async fn a_finished_outbox_keeps_the_main_stream_until_the_peer_has_read_the_bypass() {
+        let outbox = Outbox::default();
+        let main = open(&outbox);
+        outbox.start_flow_control(false);
+        outbox.set_bypass(true);
+        let bypass = outbox.reader(Lane::Bypass);
+        outbox.push_control("test", Body::Packed(vec![0; 20_000].into()));
+        assert!(next(&outbox, main).await.is_some());
+        outbox.sent(main, 20_000);
+        assert!(push(&outbox, 3));
+        outbox.finish();
+        assert_eq!(next(&outbox, bypass).await, Some(Body::Received(3)));
+        let mark = outbox.sent(bypass, 2).unwrap();
+        let mut end = std::pin::pin!(outbox.next(main));
+        assert!(futures_util::poll!(&mut end).is_pending());
+        outbox.acknowledge(Lane::Bypass, mark.sent_bytes);
+        assert!(end.await.is_none());
+    }
+
+    #[tokio::test]
     async fn a_waiting_stream_is_woken_by_a_parcel_and_by_closing() {
         let outbox = Arc::new(Outbox::default());
-        let stream = outbox.open();
+        let stream = open(&outbox);
         let taker = Arc::clone(&outbox);
         let taking =
             tokio::spawn(async move { (next(&taker, stream).await, next(&taker, stream).await) });

@@ -5,7 +5,8 @@
 //!
 //! All connections from one region to another share a wire. As with TCP, a connection delivers its frames in order and loses none:
 //!
-//! - A frame that overflows the wire's buffer arrives one round trip later.
+//! - A frame that overflows the wire's buffer arrives one round trip later. The excess waits at its sender, so a link's bypass waits only
+//!   for the buffer.
 //! - Frames wait at a cut. If the cut lasts, the connection breaks, and reconnects once both directions are open.
 //!
 //! The network's other faults apply to a message after its last part has arrived.
@@ -25,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hansa_consistency::event::Event;
-use hansa_consistency::flow::{Class, Label, Link, LinkReport, Mark, Piece};
+use hansa_consistency::flow::{Class, Label, Lane, Link, LinkReport, Mark, Piece};
 use hansa_consistency::key::{NodeId, RegionId};
 use hansa_consistency::message::{Envelope, Message};
 use hansa_jepsen_check::random::Random;
@@ -40,8 +41,6 @@ const RATES: [u64; 3] = [1_250_000, 2_500_000, 12_500_000];
 const REGION_RATE: u64 = 125_000_000;
 /// The range of a wire's buffer, in microseconds at the wire's rate.
 const BUFFER_US: (u64, u64) = (20_000, 300_000);
-/// The additional buffer in runs that need the full rate of a wire, in microseconds.
-const EXTRA_BUFFER_US: u64 = 200_000;
 /// The interval at which a frame tries to cross a cut, in microseconds.
 const RETRANSMIT_US: u64 = 200_000;
 /// The time at a cut after which keep-alive pings break a connection, in microseconds.
@@ -74,11 +73,17 @@ pub(crate) struct Channel {
     /// The connection's sender and receiver.
     pub(super) ends: (NodeId, NodeId),
     number: u64,
+    lane: Lane,
     /// Whether this is the direction of the acknowledgements.
     is_reverse: bool,
 }
 
 impl Channel {
+    /// The position of this channel's frames in its connection.
+    fn index(self) -> usize {
+        2 * self.lane as usize + usize::from(self.is_reverse)
+    }
+
     /// The nodes that write and read this channel's frames.
     pub(super) fn direction(self) -> (NodeId, NodeId) {
         match self.is_reverse {
@@ -95,8 +100,8 @@ struct Connection {
     lives: (u64, u64),
     is_open: bool,
     link: Link<Parcel>,
-    /// The frames on their way in each direction, with the times of their arrival.
-    frames: [VecDeque<(u64, Frame)>; 2],
+    /// The frames on their way in each lane and direction, with the times of their arrival.
+    frames: [VecDeque<(u64, Frame)>; 4],
     /// The messages whose first parts have arrived, by queue.
     assembly: BTreeMap<u32, Envelope>,
     /// Each queued message has a clone, so the count shows the messages that the link has removed.
@@ -119,12 +124,6 @@ enum Frame {
 }
 
 impl Links {
-    /// Makes each buffer take about a round trip. The simulated connections do not slow down after an overflow, so a wire with a shorter
-    /// buffer overflows repeatedly, and carries less than half of its rate.
-    pub(super) fn deepen_buffers(&mut self) {
-        self.buffer_us += EXTRA_BUFFER_US;
-    }
-
     /// Draws the links of a seed, with a generator of their own.
     pub(super) fn draw(seed: u64) -> Links {
         let random = &mut Random::new(seed ^ 0x11c5);
@@ -150,11 +149,11 @@ impl Links {
 
 impl Connection {
     /// Takes the next frame and its size: one piece, or several whole messages that can share a frame.
-    fn next_frame(&mut self, now: Duration) -> Option<(Frame, usize)> {
-        let pieces = self.link.next_frame(|it| it.is_packed)?;
+    fn next_frame(&mut self, lane: Lane, now: Duration) -> Option<(Frame, usize)> {
+        let pieces = self.link.next_frame(lane, |it| it.is_packed)?;
         let bytes = pieces.iter().map(|it| it.bytes).sum();
         let pieces = pieces.into_iter().map(dequeued).collect();
-        Some((Frame::Data(pieces, self.link.sent(now, bytes)), bytes))
+        Some((Frame::Data(pieces, self.link.sent(lane, now, bytes)), bytes))
     }
 
     /// Returns the message that a piece completes.
@@ -224,6 +223,7 @@ impl World {
         };
         let mut link = Link::default();
         link.start(is_in_region);
+        link.set_bypass(!is_in_region);
         links.opened += 1;
         let connection = Connection {
             number: links.opened,
@@ -269,6 +269,7 @@ impl World {
         let channel = Channel {
             ends: (from, to),
             number: connection.number,
+            lane: Lane::Main,
             is_reverse: false,
         };
         self.send_frames(channel);
@@ -278,12 +279,17 @@ impl World {
         self.links.as_mut()?.connection(channel)
     }
 
-    /// Sends all frames that the link allows.
-    fn send_frames(&mut self, channel: Channel) {
+    /// Sends all frames that the channel's link allows.
+    fn send_frames(&mut self, mut channel: Channel) {
         let now = Duration::from_micros(self.now_us);
-        while let Some((frame, bytes)) = self.connection(channel).and_then(|it| it.next_frame(now))
-        {
-            self.put_on_wire(channel, frame, bytes);
+        for lane in [Lane::Bypass, Lane::Main] {
+            (channel.lane, channel.is_reverse) = (lane, false);
+            let next = |it: &mut Connection| it.next_frame(lane, now);
+            while let Some((frame, bytes)) = self.connection(channel).and_then(next) {
+                let is_passing = lane == Lane::Bypass && bytes > 0;
+                self.census.counts.add_if(Case::Bypassed, is_passing);
+                self.put_on_wire(channel, frame, bytes);
+            }
         }
     }
 
@@ -299,14 +305,23 @@ impl World {
             false => links.bytes_per_second,
         };
         let busy_us = links.busy_until_us.entry(wire).or_default();
-        let overflows = *busy_us > self.now_us + links.buffer_us;
-        *busy_us = self.now_us.max(*busy_us) + bytes as u64 * 1_000_000 / rate;
-        let arrives_us = *busy_us + if overflows { 3 * delay_us } else { delay_us };
+        let (full_us, takes_us) = (
+            self.now_us + links.buffer_us,
+            bytes as u64 * 1_000_000 / rate,
+        );
+        let is_full = *busy_us > full_us;
+        *busy_us = self.now_us.max(*busy_us) + takes_us;
+        // A bypass and the acknowledgements have no backlog of their own.
+        let overflows = is_full && channel.lane == Lane::Main && !channel.is_reverse;
+        let arrives_us = match overflows {
+            true => *busy_us + 3 * delay_us,
+            false => (*busy_us).min(full_us + takes_us) + delay_us,
+        };
         self.census.counts.add_if(Case::Overflow, overflows);
         let Some(connection) = links.connection(channel) else {
             return;
         };
-        let frames = &mut connection.frames[usize::from(channel.is_reverse)];
+        let frames = &mut connection.frames[channel.index()];
         frames.push_back((arrives_us, frame));
         if frames.len() == 1 {
             self.schedule(arrives_us - self.now_us, Scheduled::Frame(channel));
@@ -334,7 +349,7 @@ impl World {
             true => has_sender,
             false => lives.1 == Some(connection.lives.1),
         };
-        let frames = &mut connection.frames[usize::from(channel.is_reverse)];
+        let frames = &mut connection.frames[channel.index()];
         if !has_reader || (is_cut && !has_sender) {
             frames.clear();
             return None;
@@ -406,12 +421,14 @@ impl World {
 
     fn receive_acknowledgement(&mut self, channel: Channel, sent_bytes: u64) {
         let now = Duration::from_micros(self.now_us);
-        let connection = self.connection(channel);
-        let report = connection.and_then(|it| it.link.acknowledge(now, sent_bytes));
-        self.send_frames(Channel {
-            is_reverse: false,
-            ..channel
-        });
+        let Some(connection) = self.connection(channel) else {
+            return;
+        };
+        let queued = Arc::strong_count(&connection.queued);
+        let report = connection.link.acknowledge(channel.lane, now, sent_bytes);
+        let has_dropped = Arc::strong_count(&connection.queued) < queued;
+        self.census.counts.add_if(Case::StaleVote, has_dropped);
+        self.send_frames(channel);
         if let Some(report) = report {
             self.deliver(channel.ends.0, Event::LinkBusy(channel.ends.1, report));
         }

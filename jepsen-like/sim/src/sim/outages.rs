@@ -132,7 +132,6 @@ impl Outage {
             // Some probes need log entries in another region, so a backlog on thin links must be shorter than their deadline.
             if let Some(links) = &mut world.links {
                 links.scale.shorten_bursts(5);
-                links.deepen_buffers();
             }
             let until_us = world.profile.load_us + HEALS_AFTER_US;
             probes::run(world, from_us, until_us);

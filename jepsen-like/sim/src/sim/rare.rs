@@ -64,6 +64,8 @@ pub(super) enum Case {
     DroppedPush,
     ReplacedPush,
     Overflow,
+    Bypassed,
+    StaleVote,
     CopiedPage,
 }
 
@@ -162,6 +164,7 @@ const LINK_CASES: &[Minimum] = &[
     (Case::ValuePart, "parts of large requests", 500),
     (Case::UrgentLag, "lags of urgent messages", 2000),
     (Case::ReplacedPush, "replies that replaced pushes", 10),
+    (Case::Bypassed, "messages that took a bypass", 2000),
     (Case::Overflow, "frames that overflowed a buffer", 200),
 ];
 

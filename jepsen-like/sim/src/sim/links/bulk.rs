@@ -208,7 +208,6 @@ impl Driver<'_> {
         };
         let factor = (links.bytes_per_second / IMPORTS_PER_SECOND) as usize / IMPORT_BYTES;
         links.scale = Scale::of_bulk(factor);
-        links.deepen_buffers();
         self.world.divide_page_sizes(factor);
     }
 
@@ -310,7 +309,6 @@ impl Driver<'_> {
     fn overload(&mut self) {
         if let Some(links) = &mut self.world.links {
             (links.bytes_per_second, links.scale) = (RATES[0], Scale::of_bulk(1));
-            links.deepen_buffers();
         }
         self.wait(STARTUP_US);
         let writers = match self.random.chance(500) {
