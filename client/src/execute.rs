@@ -649,9 +649,9 @@ impl<'a> CallExecution<'a> {
             return Ok(());
         }
         let message = format!(
-            "the write was not sent because only {} ms were left before the deadline: increase the \
-             deadline or queue fewer calls; a session runs one call at a time",
-            left.as_millis()
+            "the write was not sent, because it had queued for {} ms and would probably miss its \
+             deadline: queue fewer calls, or increase the deadline; a session runs one call at a time",
+            (now - queued_at).as_millis()
         );
         let error = Error::new(
             ErrorKind::Unavailable,

@@ -36,6 +36,7 @@ capabilities! {
     FORMAT_7 {
         RegionalDefault = "the default level regional, which a regional keyspace has unless it sets another `default_level`,",
         ExpiryInPrepare = "a transaction's check of a row's expiration time",
+        OmittedValues = "messages that omit the values which their receiver has",
     }
 }
 

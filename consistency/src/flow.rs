@@ -252,7 +252,7 @@ impl<T> Link<T> {
         let is_wanted = class == Class::Urgent && self.is_crowded();
         let most = (self.window.as_ref()?.estimate() / 2).min(URGENT_HEADROOM_BYTES);
         let bypass = self.bypass.as_mut();
-        bypass.filter(|it| is_wanted && it.load() < most)
+        bypass.filter(|it| is_wanted && it.load() < most && !it.is_overdue())
     }
 
     /// Whether TCP may be holding back large messages on the main connection.
@@ -357,9 +357,9 @@ impl<T> Link<T> {
         } + acknowledged / 2;
         self.acknowledged_bytes = mark.sent_bytes;
         let is_crowded = self.is_crowded();
-        let bypass = self.bypass.as_mut().filter(|_| is_crowded);
-        let network_trip = bypass.map_or(Duration::MAX, |bypass| {
-            bypass.probe(now);
+        let network_trip = self.bypass.as_mut().and_then(|bypass| {
+            bypass.note_main(mark.sent_at);
+            is_crowded.then(|| bypass.probe(now))?;
             bypass.trip(now)
         });
         let (window, trip) = (self.window.as_mut()?, now.saturating_sub(mark.sent_at));

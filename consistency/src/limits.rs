@@ -474,9 +474,25 @@ pub(crate) const ATTEMPT_MS_MIN: u64 = 400;
 pub(crate) const DELEGATE_HEDGE_MS: u64 = 50;
 
 /// The size limit for *delegation*, in bytes. In delegation, a replica in another region (the *delegate*) executes a batch, which saves
-/// a round trip. A delegated batch carries the old value to the delegate and the new value back. If the two exceed this limit, the
-/// batch uses the prepare phase, which sends only the new value. The limit is far below the message limit.
+/// a round trip. A larger batch uses the prepare phase, which sends it to all regions at once. The batch, the row and its accepted value
+/// fit into one message.
 pub(crate) const DELEGATE_BYTES_MAX: usize = 256 << 10;
+
+/// The size from which a value is omitted from a message if the receiver has it (`replica/shared_values.rs`), in bytes. For a smaller value,
+/// the saving is less than the message's other fields.
+pub(crate) const LEAST_OMITTED_BYTES: usize = 512;
+
+/// The memory for the values that peers may omit, in bytes. Half of it has to cover a write's round trips.
+pub(crate) const KEPT_VALUE_BYTES: usize = 16 << 20;
+
+/// The time for which an unused value is kept if there is room. It is dropped within twice that time.
+pub(crate) const VALUE_GENERATION: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// The number of omitted values that make up for one returned message, which has cost a round trip.
+pub(crate) const RETURN_COST: u32 = 200;
+
+/// The debt from returned messages up to which a node still omits values.
+pub(crate) const OMISSION_CREDIT: u32 = 2 * RETURN_COST;
 
 /// The number of consecutive delegated batches (see `DELEGATE_BYTES_MAX`) that a replica may leave unanswered before proposers avoid it.
 pub(crate) const DELEGATE_MISSES_MAX: u8 = 2;

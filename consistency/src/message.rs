@@ -16,7 +16,7 @@
 //! | `transfer.rs` | Copying a shard's state to another replica |
 //! | `repair.rs` | Comparing and repairing rows |
 //!
-//! `keyspaces.rs` lists the keyspaces that a message refers to, and `request_ids.rs` compresses the tables of request IDs.
+//! `keyspaces.rs` lists the keyspaces that a message refers to, `values.rs` finds its values, and `request_ids.rs` compresses the tables of request IDs.
 
 use std::sync::Arc;
 
@@ -38,6 +38,7 @@ mod repair;
 mod request_ids;
 mod seal;
 mod transfer;
+mod values;
 
 pub use delegation::{Delegate, Delegated};
 pub use envelope::{Envelope, Message, Progress};
@@ -47,6 +48,7 @@ pub use repair::{Repair, secret};
 pub use request_ids::{DetachedRequestIds, RequestIdDecoder, RequestIdEncoder};
 pub use seal::{SealStep, Sealing, Tail};
 pub use transfer::{Fetch, Need, Page, Rejoin, Remains, Seen, Transfer, Voted, Votes};
+pub use values::ValueVisitor;
 
 /// A node to which a *relay* forwards a message. A relay is a replica that distributes a message from another region within its own region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

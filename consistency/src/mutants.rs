@@ -215,6 +215,8 @@ rules! {
     DelegatesWithoutVote: Model;
     /// A value counts as chosen as soon as the delegate accepts it.
     DelegateDecides: Model, Simulator;
+    /// A value that a message omits is taken from the receiver's row, although the row has another value.
+    OmittedValueUnchecked: Simulator;
     /// When a delegate does not respond, the batch is sent to another region under the same ballot.
     DelegationReusesBallot: Model, Simulator;
     /// A batch that its proposer abandoned still takes effect when it arrives late.

@@ -50,6 +50,7 @@
 //! | `seals.rs` | The promised and accepted ballots for each writer's logs |
 //! | `tally.rs` | Totals and digests across all shards |
 //! | `peer.rs` | The state of one peer |
+//! | `shared_values.rs` | Omitting the values that a peer already has from its messages |
 //! | `trips.rs` | Round-trip times to a peer |
 //! | `seen.rs` | The durable record of how far a peer's store has advanced |
 //! | `admission.rs` | Request validation |
@@ -90,6 +91,7 @@ mod seals;
 mod seen;
 mod sessions;
 mod shard;
+mod shared_values;
 mod status;
 mod step;
 mod stored;
@@ -264,6 +266,7 @@ pub struct Replica {
     woken_for: Option<Duration>,
     damage: Option<Damaged>,
     buffers: StepBuffers,
+    values: shared_values::ValueCache,
 
     // The state of each subsystem. Its fields are private to that subsystem.
     strong: strong::StrongState,
@@ -339,6 +342,7 @@ impl Replica {
             woken_for: None,
             damage: None,
             buffers: StepBuffers::default(),
+            values: shared_values::ValueCache::default(),
         };
         Ok(replica.restored(reader)?)
     }
@@ -390,6 +394,7 @@ impl Replica {
         if self.is_witness(to) {
             envelope.store_sequence = self.current_sequence(step);
         }
+        self.omit_values(step.now.monotonic, to, &mut envelope);
         step.push_effect(Effect::Send { to, envelope });
     }
 
@@ -405,6 +410,7 @@ impl Replica {
             hlc: self.clock.read(step.now),
             clocks: is_heartbeat.then(|| self.time.clock_report(step.now.monotonic)),
             marks_weak_writes: is_heartbeat,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         }

@@ -145,6 +145,22 @@ const HAS_EXPIRIES: u8 = 2;
 pub struct Overflow;
 
 impl State {
+    /// The stored bytes of a register, even if they have expired.
+    pub(crate) fn register_bytes(&self) -> Option<&Bytes> {
+        match self {
+            State::Register(register) => register.val.value.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Like [`State::register_bytes`], to replace the bytes.
+    pub(crate) fn register_bytes_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            State::Register(register) => register.val.value.as_mut(),
+            _ => None,
+        }
+    }
+
     /// Creates a register write that never expires.
     pub fn register(stamp: Stamp, value: Option<Bytes>) -> State {
         State::written(stamp, value, None)

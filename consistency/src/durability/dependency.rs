@@ -35,6 +35,7 @@ pub(super) fn dependency_of(message: &Message) -> Dependency {
         | Message::ReadRange(_)
         | Message::AskShare { .. }
         | Message::ClockRefused { .. }
+        | Message::Returned(_)
         // A `Nack` reports only a promised ballot that its step read from the store, so that ballot is already durable.
         | Message::Nack { .. } => Dependency::Nothing,
         // These messages wait for all earlier writes, unless `durability.rs` releases them sooner. It does so once the write that their

@@ -3,6 +3,9 @@
 //! TCP delivers in order. It also holds bytes back while it starts, repairs a loss or measures the round trip, each time for several
 //! round trips. No order of sending lets a message pass those bytes on the same connection.
 //!
+//! A firewall can drop one of the two connections silently. So the bypass is *overdue*, and takes no messages, from when the main
+//! connection overtakes one of its frames until that frame is acknowledged.
+//!
 //! The bypass waits only for the network's queue, so its round trips also tell that queue from a backlog in TCP.
 
 use std::collections::VecDeque;
@@ -24,7 +27,9 @@ pub(super) struct Bypass<T> {
     sent_at: Duration,
     /// Whether the next frame is sent even if it is empty.
     wants_probe: bool,
-    newest_trip: Duration,
+    newest_trip: Option<Duration>,
+    /// The time of sending of the newest frame that the main connection has delivered.
+    main_delivered: Duration,
 }
 
 impl<T> Default for Bypass<T> {
@@ -37,7 +42,8 @@ impl<T> Default for Bypass<T> {
             marks: VecDeque::new(),
             sent_at: Duration::ZERO,
             wants_probe: false,
-            newest_trip: Duration::MAX,
+            newest_trip: None,
+            main_delivered: Duration::ZERO,
         }
     }
 }
@@ -48,14 +54,25 @@ impl<T> Bypass<T> {
         self.memory + (self.sent_bytes - self.acknowledged_bytes) as usize
     }
 
+    pub(super) fn is_overdue(&self) -> bool {
+        self.marks
+            .front()
+            .is_some_and(|it| it.1 < self.main_delivered)
+    }
+
+    /// Records that the main connection has delivered a frame that was sent at this time.
+    pub(super) fn note_main(&mut self, sent_at: Duration) {
+        self.main_delivered = sent_at;
+    }
+
     pub(super) fn has_frame(&self) -> bool {
         self.wants_probe || !self.queue.is_empty()
     }
 
-    /// The current round trip. It grows while an acknowledgement is overdue, and is `Duration::MAX` before the first one.
-    pub(super) fn trip(&self, now: Duration) -> Duration {
+    /// The current round trip. It grows while an acknowledgement is overdue, and is `None` before the first one.
+    pub(super) fn trip(&self, now: Duration) -> Option<Duration> {
         let oldest = self.marks.front().map_or(now, |it| it.1);
-        self.newest_trip.max(now.saturating_sub(oldest))
+        Some(self.newest_trip?.max(now.saturating_sub(oldest)))
     }
 
     pub(super) fn push(&mut self, queued: Queued<T>) {
@@ -65,7 +82,7 @@ impl<T> Bypass<T> {
 
     /// Asks for an empty frame, unless a recent frame measures the round trip anyway.
     pub(super) fn probe(&mut self, now: Duration) {
-        self.wants_probe |= now >= self.sent_at + PROBE_INTERVAL;
+        self.wants_probe |= now >= self.sent_at + PROBE_INTERVAL && !self.is_overdue();
     }
 
     pub(super) fn next_frame(&mut self) -> Option<Vec<Piece<T>>> {
@@ -92,7 +109,7 @@ impl<T> Bypass<T> {
         let count = self.marks.partition_point(|it| it.0 <= sent_bytes);
         if let Some((position, sent_at)) = self.marks.drain(..count).next_back() {
             self.acknowledged_bytes = position;
-            self.newest_trip = now.saturating_sub(sent_at);
+            self.newest_trip = Some(now.saturating_sub(sent_at));
         }
     }
 }

@@ -217,6 +217,83 @@ fn the_queues_of_links_that_share_a_wire_do_not_grow_over_time() {
     }
 }
 
+/// The message in a lane's next frame, which is then sent.
+fn send(link: &mut Link<u64>, lane: Lane, now: Duration) -> Option<Option<u64>> {
+    let piece = link.next_frame(lane, |_| false)?.pop();
+    link.sent(lane, now, piece.as_ref().map_or(0, |it| it.bytes));
+    Some(piece.and_then(|it| it.message))
+}
+
+#[test]
+fn urgent_messages_take_the_bypass_only_beside_large_ones_and_only_up_to_a_limit() {
+    let mut link = Link::default();
+    link.start(false);
+    link.set_bypass(true);
+    link.push(ms(0), Label::CONTROL, 100, 1);
+    assert_eq!(send(&mut link, Lane::Bypass, ms(0)), None);
+    assert_eq!(send(&mut link, Lane::Main, ms(0)), Some(Some(1)));
+    link.push(ms(0), label(Role::Copy, 0), 1 << 20, 2);
+    while send(&mut link, Lane::Main, ms(0)).is_some() {}
+    for number in 0..100 {
+        link.push(ms(0), Label::CONTROL, 1000, number);
+    }
+    let mut count = |lane| std::iter::from_fn(|| send(&mut link, lane, ms(0))).count();
+    let (bypassed, others) = (count(Lane::Bypass), count(Lane::Main));
+    assert!((16..=33).contains(&bypassed) && bypassed + others == 100);
+    link.set_bypass(false);
+    link.push(ms(0), Label::CONTROL, 100, 3);
+    assert_eq!(send(&mut link, Lane::Main, ms(0)), Some(Some(3)));
+}
+
+#[test]
+fn a_bypass_that_the_main_connection_has_overtaken_takes_no_messages_until_it_delivers() {
+    let mut link = full();
+    link.set_bypass(true);
+    link.push(ms(0), label(Role::Copy, 0), 4 << 20, 0);
+    let lane_of = |link: &mut Link<u64>, now, number| {
+        link.push(now, Label::CONTROL, 100, number);
+        let mut frames = std::iter::from_fn(|| send(link, Lane::Bypass, now));
+        let is_bypassed = frames.any(|it| it == Some(number));
+        while send(link, Lane::Main, now).is_some() {}
+        link.acknowledge(Lane::Main, now + ms(90), u64::MAX);
+        is_bypassed
+    };
+    let bypassed = [1, 2, 3].map(|it| lane_of(&mut link, ms(100 * it), it));
+    assert_eq!(bypassed, [true, true, false]);
+    link.acknowledge(Lane::Bypass, ms(400), u64::MAX);
+    assert!(lane_of(&mut link, ms(400), 4));
+}
+
+/// The window after a transfer at 10 Mbit/s. The network's buffer holds this much of the link's queue, and the rest waits in TCP.
+fn window_with_buffer(buffer_ms: u64) -> usize {
+    let mut path = Path::new(10 * MBIT);
+    path.link.set_bypass(true);
+    let mut probes = VecDeque::new();
+    for _ in 0..6000 {
+        path.run(1, &[COPY]);
+        let (now_ms, now) = (path.now_ms, ms(path.now_ms));
+        while let Some((_, bytes)) = probes.pop_front_if(|it: &mut (u64, u64)| it.0 <= now_ms) {
+            path.link.acknowledge(Lane::Bypass, now, bytes);
+        }
+        while path.link.next_frame(Lane::Bypass, |_| false).is_some() {
+            let queue_ms = (path.busy_until_us / 1000).saturating_sub(now_ms);
+            let mark = path.link.sent(Lane::Bypass, now, 0).unwrap();
+            probes.push_back((
+                now_ms + ROUND_TRIP_MS + queue_ms.min(buffer_ms),
+                mark.sent_bytes,
+            ));
+        }
+    }
+    path.link.limit(Class::Value)
+}
+
+#[test]
+fn the_window_allows_a_backlog_in_tcp_but_not_a_long_queue_in_the_network() {
+    let trips = |buffer_ms| window_with_buffer(buffer_ms) / (10 * MBIT * ROUND_TRIP_MS as usize);
+    assert_eq!(trips(1000), 1);
+    assert!((3..=4).contains(&trips(5)), "{}", trips(5));
+}
+
 /// A link whose window is full.
 fn full() -> Link<u64> {
     let mut link = Link::default();

@@ -9,8 +9,8 @@
 //! drops packets before it has a noticeable queue. TCP then needs several round trips of data to keep the link full while it repairs the
 //! losses. So if the bypass has a shorter round trip, that one is `t`, up to a limit on the backlog.
 //!
-//! Two rules come from BBR (Cardwell et al. 2016). The window shrinks only if the link had a queue for a whole period, so an idle link
-//! keeps its window. And a link that is never empty pauses briefly to measure its base, because the route may have changed.
+//! Two rules come from BBR (Cardwell et al. 2016). Without the bypass, the window shrinks only if the link had a queue for a whole period,
+//! so an idle link keeps its window. And a link that is never empty pauses briefly to measure its base, because the route may have changed.
 //!
 //! All links pause at the start of the same *epoch* of the calendar. A link that paused alone would take the queues of the opposite
 //! direction and of its neighbours for a part of its base. They would then do the same, and the queues would grow with each pause.
@@ -112,7 +112,7 @@ impl Window {
         now: Duration,
         in_flight: usize,
         trip: Duration,
-        network_trip: Duration,
+        network_trip: Option<Duration>,
     ) {
         if now.as_secs() / EPOCH_S != self.epoch.0 {
             self.begin_epoch(now);
@@ -122,7 +122,7 @@ impl Window {
             true => trip,
             false => Duration::ZERO,
         };
-        let trip = network_trip.clamp(trip / BACKLOG_TRIPS, trip);
+        let trip = network_trip.map_or(trip, |it| it.clamp(trip / BACKLOG_TRIPS, trip));
         self.base = self.base.min(trip);
         self.epoch.1 = self.epoch.1.min(trip);
         let horizon = self.base + self.queueing();
@@ -135,6 +135,11 @@ impl Window {
             }
         };
         let window = (carried + WINDOW_STEP_BYTES).clamp(self.least_bytes, WINDOW_BYTES_MAX);
+        // TCP's backlog does not delay the bypass, so one slow sample of it shows that the network's queue is too long.
+        let is_too_long = |it: Duration| it.min(trip) > horizon + self.queueing() / 2;
+        if network_trip.is_some_and(is_too_long) && in_flight >= self.bytes / 2 {
+            (self.bytes, self.period.best_window) = (window, 0);
+        }
         self.bytes = self.bytes.max(window);
         let period = &mut self.period;
         period.least_trip = period.least_trip.min(trip);

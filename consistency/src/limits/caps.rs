@@ -47,9 +47,12 @@ pub struct Caps {
     /// Rows for which this node keeps a reserved ballot: a ballot that is promised in advance, so that the next write skips
     /// the prepare phase.
     pub reserved_ballots: usize,
-    /// Bytes of a delegated batch and of the value to which it is applied. A delegated batch is sent to a replica in another region, which
-    /// executes it. A larger batch uses the ordinary prepare phase instead.
+    /// Bytes of a delegated batch, which a replica in another region executes. A larger batch uses the ordinary prepare phase instead.
     pub delegated_bytes: usize,
+    /// The size from which a value is omitted from a message if the receiver has it.
+    pub least_omitted_bytes: usize,
+    /// Bytes of the values that this node keeps, so that peers can omit them.
+    pub kept_value_bytes: usize,
     /// Concurrent pulls (requests for missing log entries) that this node sends to one peer in order to catch up.
     pub pulls: usize,
     /// Concurrent pulls that this node sends to one peer because a session request is waiting for the entries.
@@ -104,6 +107,8 @@ impl Default for Caps {
             owners: limits::OWNERS_MAX,
             reserved_ballots: limits::KEPT_ROWS_MAX,
             delegated_bytes: limits::DELEGATE_BYTES_MAX,
+            least_omitted_bytes: limits::LEAST_OMITTED_BYTES,
+            kept_value_bytes: limits::KEPT_VALUE_BYTES,
             pulls: limits::PULLS_PER_PEER_MAX,
             session_pulls: limits::SESSION_PULLS_PER_PEER_MAX,
             lagging_shards: limits::LAGS_PER_PEER_MAX,

@@ -63,6 +63,8 @@ pub struct Envelope {
     pub marks_weak_writes: bool,
     /// The other nodes in the receiver's region to which the receiver must relay the message.
     pub also: Vec<Receiver>,
+    /// The [positions](Message::visit_values) of the values that the message has only as digests, because the receiver has them.
+    pub omitted: Vec<u32>,
     /// The message.
     pub message: Message,
 }
@@ -80,6 +82,7 @@ impl Envelope {
             hlc: Hlc::ZERO,
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         }
@@ -248,7 +251,7 @@ pub enum Message {
     ReadAnswer {
         /// The row, epoch and round.
         vote: Vote,
-        /// The acceptor's state of the row. The value is omitted if the reader already has it.
+        /// The acceptor's state of the row. The value is omitted if the reader already has it, or cannot need it.
         answer: ReadAnswer,
     },
     /// The request was rejected because its shard epoch is outdated.
@@ -309,6 +312,10 @@ pub enum Message {
     // --- relaying within a region
     /// A message from another region, which the sender relays to the receiver.
     Relayed(Box<Envelope>),
+
+    // --- omitted values
+    /// A message of the receiver, whose omitted values the sender lacks. The receiver repeats it whole.
+    Returned(Box<Envelope>),
 
     // --- deleted rows
     /// Requests one step of a tombstone collection.
@@ -443,6 +450,7 @@ impl Message {
             Message::Delegate(_) => "delegate",
             Message::Delegated(_) => "delegated",
             Message::Relayed(_) => "relayed",
+            Message::Returned(_) => "returned",
             Message::Combine { .. } => "combine",
             Message::Combined { .. } => "combined",
             Message::Nack { .. } => "nack",

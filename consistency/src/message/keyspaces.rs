@@ -73,7 +73,9 @@ impl Message {
                 tails.for_each(|it| each(it.shard.keyspace));
             }
             Message::Roster(decree) => of_decree(decree, each),
-            Message::Relayed(envelope) => envelope.message.keyspaces(each),
+            Message::Relayed(envelope) | Message::Returned(envelope) => {
+                envelope.message.keyspaces(each)
+            }
             // These messages contain only timestamps, log positions and membership.
             Message::Heartbeat(_)
             | Message::Progress(_)

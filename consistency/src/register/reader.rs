@@ -42,6 +42,13 @@ pub struct ReadAnswer {
     pub eventual: Option<Eventual>,
 }
 
+impl ReadAnswer {
+    /// Whether a higher ballot is known to be chosen. No decision then uses this answer's value, so the acceptor may omit it.
+    pub(crate) fn is_superseded(&self, rules: Rules) -> bool {
+        self.accepted < self.chosen && !rules.broken(Mutant::CommitAboveProves)
+    }
+}
+
 /// The responses to one strong read.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Reading {

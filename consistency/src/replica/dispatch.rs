@@ -230,6 +230,9 @@ impl Replica {
             // The sender has admitted the request under its own configuration.
             request.catalog = envelope.configuration;
         }
+        let Some(envelope) = self.restore_values(step, envelope) else {
+            return;
+        };
         self.relay_to_neighbours(step, &envelope);
         self.on_message(step, from, hlc, envelope.message);
     }
@@ -290,6 +293,7 @@ impl Replica {
                 step.note(Note::Relayed);
                 self.on_received(step, *envelope);
             }
+            Message::Returned(envelope) => self.on_returned(step, from, *envelope),
             Message::Relayed(_) | Message::ClockRefused { .. } => {}
             Message::Combine { vote, errand } if self.predates_collection(&vote.row, hlc) => {
                 self.return_late_batch(step, from, vote, errand.proposer);
@@ -370,6 +374,7 @@ impl Replica {
         self.report_progress(step);
         self.confirm_nodes(step.now.monotonic);
         self.survey_weak_writes();
+        self.values.age(step.now.monotonic);
         self.schedule_maintenance(step);
     }
 

@@ -149,6 +149,8 @@ pub(crate) struct Peer {
     pub(crate) answered_at: Option<Duration>,
     pub(crate) trips: Trips,
     pub(crate) link: LinkLags,
+    /// It grows with each message that the peer returns, and shrinks with each value that the peer should have (`shared_values.rs`).
+    pub(crate) omission_debt: u32,
     /// The clocks in the heartbeats that the peer sent while its logs were confirmed.
     pub(crate) clock_samples: ClockSamples,
     /// The round-trip time from the peer to its nearest majority of regions, as the peer reports it.
@@ -258,6 +260,7 @@ impl Peer {
             answered_at: None,
             trips: Trips::default(),
             link: LinkLags::default(),
+            omission_debt: 0,
             clock_samples: ClockSamples::default(),
             quorum: None,
             start: 0,

@@ -112,6 +112,7 @@ fn said(from: NodeId, start: u64, message: Message) -> Envelope {
         hlc: Hlc::ZERO,
         clocks: None,
         marks_weak_writes: false,
+        omitted: Vec::new(),
         also: Vec::new(),
         message,
     }

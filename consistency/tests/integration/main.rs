@@ -40,6 +40,7 @@ mod repeated_restores;
 mod replication;
 mod request_ids;
 mod scripts;
+mod shared_values;
 mod shares;
 mod siblings;
 mod silent;

@@ -88,6 +88,7 @@ pub mod loss;
 pub mod mutants;
 pub mod network;
 pub mod node;
+mod omitted;
 pub mod options;
 mod outages;
 mod outcomes;
@@ -318,6 +319,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
     if setup.sizes.batches.caps != Sizes::default().batches.caps {
         world.cancel_in_any_seed(seed);
     }
+    world.omit_small_values(seed);
     let versions = setup
         .differs
         .then(|| repair::differences::run_load(&mut world));

@@ -987,6 +987,7 @@ mod tests {
             hlc: Hlc::ZERO,
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message: Message::StartAsk,
         };

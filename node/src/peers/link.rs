@@ -210,13 +210,24 @@ impl Link {
     }
 
     async fn keep_bypass(&self, address: &str) -> Infallible {
+        let mut has_warned = false;
         loop {
-            let broken = match self.connect(address, Lane::Bypass).await {
-                Ok((incoming, _)) => self.read(Lane::Bypass, incoming).await,
-                Err(broken) => broken,
-            };
-            self.outbox.set_bypass(false);
-            tracing::debug!(peer = self.peer_name(), why = %broken, "the bypass of a peer link is down");
+            match self.connect(address, Lane::Bypass).await {
+                Ok((incoming, _)) => {
+                    self.outbox.open_bypass();
+                    self.read(Lane::Bypass, incoming).await;
+                    has_warned = false;
+                }
+                Err(why) if !std::mem::replace(&mut has_warned, true) => tracing::warn!(
+                    peer = self.peer_name(),
+                    address,
+                    %why,
+                    "cannot open a second connection to a peer, so small messages can wait behind large ones; check for a limit on \
+                     connections in a firewall or proxy"
+                ),
+                Err(_) => {}
+            }
+            self.outbox.close_bypass();
             tokio::time::sleep(RECONNECT_PAUSE_MAX).await;
         }
     }
@@ -280,9 +291,8 @@ impl Link {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let greet = async {
             self.introduce(&mut client).await?;
-            match lane {
-                Lane::Main => self.outbox.open(),
-                Lane::Bypass => self.outbox.set_bypass(true),
+            if lane == Lane::Main {
+                self.outbox.open();
             }
             let known = peer_frame::Body::Known(self.service.known());
             self.outbox.push_control("known", known);

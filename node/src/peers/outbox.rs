@@ -65,7 +65,7 @@ struct Inner {
     /// The number of the stream that drains the outbox, or 0 if the outbox is closed.
     stream: u64,
     streams: u64,
-    /// The number of times that the bypass has connected or broken.
+    /// The number of times that the bypass has been closed.
     bypasses: u64,
     /// Whether the stream ends after the queued parcels.
     is_finishing: bool,
@@ -112,10 +112,15 @@ impl Outbox {
         self.lock().link.start(is_in_region);
     }
 
-    /// Records that the bypass has connected or broken.
-    pub(super) fn set_bypass(&self, is_open: bool) {
+    /// Lets urgent messages take the bypass, whose peer has completed the handshake.
+    pub(super) fn open_bypass(&self) {
+        self.lock().link.set_bypass(true);
+    }
+
+    /// Discards the bypass's parcels, and ends its reader.
+    pub(super) fn close_bypass(&self) {
         let mut inner = self.lock();
-        inner.link.set_bypass(is_open);
+        inner.link.set_bypass(false);
         inner.bypasses += 1;
         self.changed.notify_waiters();
     }
@@ -285,7 +290,7 @@ mod tests {
         let outbox = Outbox::default();
         let main = open(&outbox);
         outbox.start_flow_control(false);
-        outbox.set_bypass(true);
+        outbox.open_bypass();
         let bypass = outbox.reader(Lane::Bypass);
         outbox.push_control("test", Body::Packed(vec![0; 20_000].into()));
         assert!(next(&outbox, main).await.is_some());

@@ -98,6 +98,7 @@ fn restricted_rows_do_not_leave_inside_a_relayed_message() {
             hlc: Hlc::ZERO,
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         }))

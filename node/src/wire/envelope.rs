@@ -68,6 +68,7 @@ pub(crate) fn encode_envelope(envelope: Envelope) -> v1::Envelope {
         configuration: envelope.configuration,
         hlc: envelope.hlc.0,
         also: envelope.also.into_iter().map(receiver_to).collect(),
+        omitted: envelope.omitted,
         message,
     }
 }
@@ -103,6 +104,7 @@ pub(crate) fn decode_envelope(envelope: v1::Envelope) -> Result<Envelope, WireEr
         hlc: Hlc(envelope.hlc),
         clocks,
         marks_weak_writes: matches!(&envelope.message, Some(Body::Heartbeat(it)) if it.marks_weak_writes),
+        omitted: envelope.omitted,
         also: envelope
             .also
             .into_iter()
@@ -188,6 +190,7 @@ fn body_to(message: Message) -> Option<Body> {
         Message::Relayed(envelope) => Body::Relayed(Box::new(v1::PeerRelayed {
             envelope: Some(Box::new(encode_envelope(*envelope))),
         })),
+        Message::Returned(envelope) => Body::Returned(Box::new(encode_envelope(*envelope))),
         Message::StartAsk => Body::StartAsk(v1::PeerStartAsk {}),
         Message::StartAnswer {
             seen,
@@ -436,6 +439,7 @@ fn body_from(body: Body) -> Read<Message> {
             let envelope = need(body.envelope, "envelope")?;
             Message::Relayed(Box::new(decode_envelope(*envelope)?))
         }
+        Body::Returned(envelope) => Message::Returned(Box::new(decode_envelope(*envelope)?)),
         Body::StartAsk(_) => Message::StartAsk,
         Body::StartAnswer(body) => Message::StartAnswer {
             seen: body.seen,

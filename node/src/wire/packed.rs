@@ -11,6 +11,7 @@
 //! committed:    1 | header | log | seq | term
 //! acknowledge:  2 | header | log | seq | term
 //! relayed:      3 | header | append
+//! omitting:     4 | list of positions | append
 //!
 //! header:       cluster | from | start | incarnation | store sequence | configuration | clock | list of (node | place)
 //! log:          keyspace | shard | origin
@@ -36,6 +37,7 @@ const APPEND: u8 = 0;
 const COMMITTED: u8 = 1;
 const ACKNOWLEDGE: u8 = 2;
 const RELAYED: u8 = 3;
+const OMITTING: u8 = 4;
 
 /// A message that can share a frame.
 pub(crate) struct Packable<'a> {
@@ -104,7 +106,15 @@ impl<'a> Packable<'a> {
     pub(crate) fn pack(&self, frame: &mut Vec<u8>) {
         let mut out = Output(frame);
         match self.body {
-            Body::Append(append) => out.append(self.envelope, append),
+            Body::Append(append) => {
+                let omitted = &self.envelope.omitted;
+                if !omitted.is_empty() {
+                    out.number(OMITTING);
+                    out.length(omitted.len());
+                    omitted.iter().for_each(|it| out.number(*it));
+                }
+                out.append(self.envelope, append);
+            }
             Body::Relayed(original, append) => {
                 out.header(RELAYED, self.envelope);
                 out.append(original, append);
@@ -136,7 +146,7 @@ impl Output<'_> {
     }
 
     fn header(&mut self, tag: u8, envelope: &Envelope) {
-        // The pattern names all fields, so that a new field cannot be forgotten. Only heartbeats have the ignored header fields.
+        // The pattern names all fields, so that a new field cannot be forgotten. Only heartbeats have `clocks` and `marks_weak_writes`.
         let Envelope {
             cluster,
             from,
@@ -147,6 +157,7 @@ impl Output<'_> {
             hlc,
             also,
             clocks: _,
+            omitted: _,
             marks_weak_writes: _,
             message: _,
         } = envelope;
@@ -219,8 +230,13 @@ pub(crate) fn unpack(frame: &[u8]) -> Result<Vec<Envelope>, WireError> {
         if envelopes.len() == PACKED_MESSAGES_MAX {
             return Err(WireError { what: "frame" });
         }
-        let tag = input.number("kind")?;
-        envelopes.push(input.envelope(tag)?);
+        envelopes.push(match input.number("kind")? {
+            OMITTING => Envelope {
+                omitted: input.list("positions", |it| it.number("position"))?,
+                ..input.append_envelope()?
+            },
+            tag => input.envelope(tag)?,
+        });
     }
     Ok(envelopes)
 }
@@ -263,9 +279,17 @@ impl Input<'_> {
             hlc: Hlc(self.fixed("clock")?),
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: self.list("receivers", Self::receiver)?,
             message: self.message(tag)?,
         })
+    }
+
+    fn append_envelope(&mut self) -> Read<Envelope> {
+        match self.number::<u8>("kind")? {
+            APPEND => self.envelope(APPEND),
+            _ => Err(WireError { what: "kind" }),
+        }
     }
 
     fn message(&mut self, tag: u8) -> Read<Message> {
@@ -283,10 +307,7 @@ impl Input<'_> {
                 seq: self.number("end")?,
                 continuation: self.number("term")?,
             },
-            RELAYED => match self.number::<u8>("kind")? {
-                APPEND => Message::Relayed(Box::new(self.envelope(APPEND)?)),
-                _ => return Err(WireError { what: "kind" }),
-            },
+            RELAYED => Message::Relayed(Box::new(self.append_envelope()?)),
             _ => return Err(WireError { what: "kind" }),
         })
     }

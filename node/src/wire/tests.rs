@@ -346,12 +346,13 @@ fn number(message: &Message) -> usize {
         Message::Seal(_) => 36,
         Message::History(_) => 37,
         Message::Progress(_) => 38,
+        Message::Returned(_) => 39,
         Message::ReadRange(_) => 28,
         Message::RangeReport(_) => 29,
     }
 }
 
-const KINDS: usize = 39;
+const KINDS: usize = 40;
 
 /// A request for the log entries that a shard retains for change streams, decoded from the form in which version 0.2.0 sends it.
 fn history_request() -> Message {
@@ -805,6 +806,10 @@ fn messages() -> Vec<Message> {
     messages.extend(range_messages());
     messages.extend(votes());
     messages.push(Message::Relayed(Box::new(envelope(Message::StartAsk))));
+    messages.push(Message::Returned(Box::new(Envelope {
+        omitted: vec![0, 300],
+        ..envelope(Message::StartAsk)
+    })));
     let forward = |command| Message::Forward {
         id: 1,
         start: 1_800_000_000,
@@ -835,6 +840,7 @@ fn envelope(message: Message) -> Envelope {
         configuration: 0,
         hlc: Hlc(5),
         marks_weak_writes: matches!(message, Message::Heartbeat(_)),
+        omitted: Vec::new(),
         clocks: matches!(message, Message::Heartbeat(_)).then_some(ClockReport {
             wall_ms: 6,
             is_established: true,

@@ -8805,9 +8805,12 @@ pub struct Envelope {
     /// configuration ignores the message.
     #[prost(uint64, tag = "8")]
     pub configuration: u64,
+    /// The positions of the values that the message has only as digests. From stored format 7 on.
+    #[prost(uint32, repeated, tag = "64")]
+    pub omitted: ::prost::alloc::vec::Vec<u32>,
     #[prost(
         oneof = "envelope::Message",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 65"
     )]
     pub message: ::core::option::Option<envelope::Message>,
 }
@@ -8899,6 +8902,9 @@ pub mod envelope {
         /// The encoded response to `read_range`.
         #[prost(bytes, tag = "55")]
         RangeReport(::prost::bytes::Bytes),
+        /// A message of the receiver whose omitted values the sender lacks. From stored format 7 on.
+        #[prost(message, tag = "65")]
+        Returned(::prost::alloc::boxed::Box<super::Envelope>),
     }
 }
 /// A version of the cluster configuration, or a message in the protocol that agrees on the next version.

@@ -479,7 +479,10 @@ class Call:
             # unknown outcome is always sent, because it can only make the outcome clearer.
             now, left = monotonic(), self._time_left()
             if not self.unknown and not health.admits(round_trip, self.timeout, now - queued_at, left, now):
-                message = "the write was not sent because too little time was left: increase the timeout"
+                message = (
+                    f"the write was not sent, because it had queued for {(now - queued_at) * 1000:.0f} ms and would "
+                    "probably miss its deadline: queue fewer calls, or increase the timeout"
+                )
                 raise AttemptFailed(Failure.PERMANENT, UnavailableError("DEADLINE_EXCEEDED", message))
             self._set_attempt_options(endpoint)
             self._set_request_id(pipe.hello.node)

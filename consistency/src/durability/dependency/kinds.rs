@@ -143,6 +143,7 @@ fn relayed() -> Message {
         hlc: Hlc(1),
         clocks: None,
         marks_weak_writes: false,
+        omitted: Vec::new(),
         also: Vec::new(),
         message: append(),
     }))
@@ -269,7 +270,8 @@ fn next(message: &Message) -> Option<Message> {
 fn next_of_pages(message: &Message) -> Option<Message> {
     let (ballot, shard) = (Ballot::ZERO, SHARD);
     Some(match message {
-        Message::Relayed(_) => Message::Snapshot(Snapshot {
+        Message::Relayed(envelope) => Message::Returned(envelope.clone()),
+        Message::Returned(_) => Message::Snapshot(Snapshot {
             shard,
             after: Bytes::new(),
             rows: Vec::new(),

@@ -107,6 +107,31 @@ fn is_superseded(intent: &Intent, state: Option<&State>) -> bool {
 }
 
 impl StrongValue {
+    /// The bytes of the row's register, followed by those that its intents write.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Bytes> {
+        let written = self.locks.intents.iter().flat_map(Intent::states);
+        let states = self.state.iter().chain(written.map(|it| it.1));
+        states.filter_map(State::register_bytes)
+    }
+
+    /// Replaces one of [`StrongValue::values`].
+    pub(crate) fn replace_value(&mut self, index: usize, bytes: Bytes) {
+        let written = self.locks.intents.iter_mut().flat_map(|it| {
+            let only = it.write.as_mut().filter(|_| it.versions.is_empty());
+            only.into_iter()
+                .chain(it.versions.iter_mut().map(|it| &mut it.1))
+        });
+        let states = self.state.iter_mut().chain(written);
+        if let Some(value) = states.filter_map(State::register_bytes_mut).nth(index) {
+            *value = bytes;
+        }
+        for intent in &mut self.locks.intents {
+            if let Some((_, last)) = intent.versions.last() {
+                intent.write = Some(last.clone());
+            }
+        }
+    }
+
     /// The intents of the transactions that have locked the row and have not finished.
     pub fn intents(&self) -> &[Intent] {
         &self.locks.intents

@@ -100,7 +100,9 @@ impl Replica {
     pub fn predict_message(&self, now: Now, message: &Message, reads: &mut dyn Prefetcher) {
         let now = self.predicted_time(now.monotonic);
         match message {
-            Message::Relayed(envelope) => self.predict_message(now, &envelope.message, reads),
+            Message::Relayed(envelope) | Message::Returned(envelope) => {
+                self.predict_message(now, &envelope.message, reads)
+            }
             // The sender's configuration assigns the shard to this node. If that configuration is newer, the message waits for it.
             Message::Forward { request, .. } => self.prefetch_served_request(now, request, reads),
             Message::Append(append) => {

@@ -33,6 +33,7 @@ impl Replica {
         };
         let mut envelope = self.envelope(step, placed(message, relay.place));
         envelope.also = receivers;
+        self.omit_values(step.now.monotonic, relay.node, &mut envelope);
         step.push_effect(Effect::Send {
             to: relay.node,
             envelope,
@@ -87,6 +88,7 @@ impl Replica {
             }
             let relayed = Envelope {
                 also: Vec::new(),
+                omitted: Vec::new(),
                 message: placed(&envelope.message, receiver.place),
                 ..*envelope
             };

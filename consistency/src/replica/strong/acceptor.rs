@@ -19,6 +19,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::capability::Capability;
 use crate::effect::Note;
 use crate::key::{NodeId, Row, ShardId};
 use crate::layout;
@@ -343,6 +344,7 @@ impl Replica {
                 return;
             }
         };
+        self.note_stored_value(&vote.row, record.as_ref());
         let message = match slot.prepare(ballot) {
             Ok(()) => {
                 self.store_promise(step, &vote.row, ballot);
@@ -469,12 +471,16 @@ impl Replica {
                 return;
             }
         };
-        let answer = ReadAnswer {
+        self.note_stored_value(&vote.row, record.as_ref());
+        let mut answer = ReadAnswer {
             accepted: slot.accepted,
             chosen: record.as_ref().map_or(Ballot::ZERO, |r| r.chosen),
             eventual: unreported(record, &slot),
             value: slot.value.filter(|_| slot.accepted != have),
         };
+        if answer.is_superseded(self.rules) && self.allows(Capability::OmittedValues) {
+            answer.value = None;
+        }
         self.send(step, from, Message::ReadAnswer { vote, answer });
     }
 }

@@ -206,7 +206,7 @@ impl Replica {
     }
 
     /// Writes this node's promise, and returns it with the batches to delegate. Returns `None` if the ballot is not above the current
-    /// promise, if the row is damaged, or if the message would be too large. The caller then uses the two ordinary phases.
+    /// promise, if the row is damaged, or if the batches are too large. The caller then uses the two ordinary phases.
     fn prepare_delegation(
         &mut self,
         step: &mut Step<'_>,
@@ -215,12 +215,10 @@ impl Replica {
     ) -> Option<(Promise, Vec<Batch>)> {
         let (mut slot, record) = self.load_row(step, row).ok()?;
         let batches = self.batches(row);
-        let eventual = record.as_ref().map_or(0, |record| bytes_of(&record.state));
-        let value = slot.value.as_ref().map_or(0, |it| it.estimated_bytes());
-        let shipped: usize = batches.iter().map(bytes_of).sum();
-        if shipped + value + eventual > self.batches.caps.delegated_bytes {
+        if batches.iter().map(bytes_of).sum::<usize>() > self.batches.caps.delegated_bytes {
             return None;
         }
+        self.note_stored_value(row, record.as_ref());
         let reuses = self.rules.broken(Mutant::DelegationReusesBallot);
         if !reuses || slot.promised != ballot {
             slot.prepare(ballot).ok()?;
@@ -257,6 +255,7 @@ impl Replica {
                 return;
             }
         };
+        self.note_stored_value(&delegation.vote.row, record.as_ref());
         let place = self.place(step, &delegation.vote.row, delegation.ballot);
         let Some(held) = self.shards.get(&delegation.vote.row.shard()) else {
             return;

@@ -139,7 +139,8 @@ impl Replica {
         if read.write_back.is_some() {
             return;
         }
-        if answer.value.is_none() && answer.accepted > Ballot::ZERO {
+        let is_needed = answer.accepted > Ballot::ZERO && !answer.is_superseded(self.rules);
+        if answer.value.is_none() && is_needed {
             // The acceptor omitted the value that this node had at the start of the round. The local slot may have changed since.
             if answer.accepted != read.had.0 {
                 return;

@@ -258,6 +258,7 @@ impl Fixture {
                 jump: None,
             }),
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         };

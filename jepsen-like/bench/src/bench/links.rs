@@ -5,16 +5,18 @@
 //! - `writer.rs`: sends puts of new keys, and keeps the result of each.
 //! - `bulk.rs`: small strong puts beside a bulk transfer.
 //! - `overload.rs`: three times the capacity of the links or of the CPU.
+//! - `copies.rs`: the bytes between regions for each byte of a value.
 //! - `idle_tables.rs`: the traffic of DynamoDB tables that have a time to live.
 
 mod bulk;
+mod copies;
 mod idle_tables;
 mod overload;
 mod writer;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use hansa_jepsen_check::nemesis::{Action, NodeIndex, Wire};
 use hansa_jepsen_cluster::cluster::{Spec, Wires};
@@ -23,8 +25,10 @@ use hansa_jepsen_cluster::target::Target as _;
 use hansa_jepsen_cluster::target::hansa::HansaTarget;
 use serde::Serialize;
 use tokio::runtime::Handle;
+use tokio::time::sleep;
 
 use self::bulk::{Source, Transfer};
+use self::copies::Copies;
 use self::idle_tables::IdleTraffic;
 use self::overload::Overload;
 use super::document::Facts;
@@ -57,6 +61,8 @@ pub(crate) enum Part {
     CpuOverload,
     /// The traffic of idle DynamoDB tables that have a time to live, without a bandwidth limit.
     IdleTables,
+    /// The copies of a value that each strong operation sends between regions, without a bandwidth limit.
+    Copies,
 }
 
 /// The parameters of the benchmark.
@@ -74,6 +80,7 @@ pub(crate) struct Results {
     transfers: Vec<Transfer>,
     overloads: Vec<Overload>,
     idle_tables: Option<IdleTraffic>,
+    copies: Vec<Copies>,
 }
 
 impl PartResults for Results {
@@ -118,6 +125,26 @@ impl Case<'_> {
     fn values_per_second(&self) -> Option<f64> {
         self.bandwidth.map(|it| it as f64 / LARGE_BYTES as f64)
     }
+
+    /// Lets earlier work end for this time, and then measures the bytes per second for as long.
+    async fn traffic(&self, time: Duration) -> Result<f64> {
+        sleep(time).await;
+        let (began, before) = (Instant::now(), self.sent_bytes().await?);
+        sleep(time).await;
+        let elapsed = began.elapsed();
+        Ok((self.sent_bytes().await? - before) / elapsed.as_secs_f64())
+    }
+
+    async fn sent_bytes(&self) -> Result<f64> {
+        let mut sum = 0.0;
+        for node in 0..self.target.layout().nodes() {
+            let bytes = self
+                .target
+                .metric(node, "hansa_peer_bytes_total", &["direction=\"sent\""]);
+            sum += bytes.await.context("cannot read the metrics of a node")?;
+        }
+        Ok(sum)
+    }
 }
 
 impl Document<Results> {
@@ -156,6 +183,11 @@ impl Document<Results> {
                 self.bars.push(traffic.bar());
                 self.results.idle_tables = Some(traffic);
             }
+            Part::Copies => {
+                self.results.copies = case.copies(endpoints[HOME]).await?;
+                self.bars
+                    .extend(self.results.copies.iter().map(Copies::bar));
+            }
         }
         let problems = case.target.stop().await;
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
@@ -180,7 +212,7 @@ pub(crate) async fn measure(
     let mut document = Document::<Results>::new(facts);
     for &part in &plan.parts {
         let limits = match part {
-            Part::CpuOverload | Part::IdleTables => vec![None],
+            Part::CpuOverload | Part::IdleTables | Part::Copies => vec![None],
             _ => plan.mbit.iter().copied().map(Some).collect(),
         };
         for mbit in limits {

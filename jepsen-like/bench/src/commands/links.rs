@@ -20,7 +20,7 @@ pub struct LinksArgs {
     /// Bandwidths of each direction of a link in Mbit/s, separated by commas.
     #[arg(long, value_delimiter = ',', default_value = "10,100", value_parser = clap::value_parser!(u32).range(1..=1000))]
     mbit: Vec<u32>,
-    /// Network emulation between the nodes; `hosts` requires root, and does not support the part idle-tables.
+    /// Network emulation between the nodes; `hosts` requires root, and does not support the parts idle-tables and copies.
     #[arg(long, value_enum, default_value = "proxies")]
     wires: Wires,
     /// Duration of each overload, and of each bulk transfer at the full bandwidth, in seconds.
@@ -42,9 +42,10 @@ pub fn links(args: &LinksArgs) -> Result<bool> {
     Database::Hansa.program(&setup)?;
     let mut parts = select(&args.parts);
     // The DynamoDB endpoint listens on loopback, which the harness cannot reach in a node's own network namespace.
-    if args.wires == Wires::Hosts && parts.contains(&Part::IdleTables) {
-        eprintln!("not run: idle-tables: it needs --wires proxies");
-        parts.retain(|it| *it != Part::IdleTables);
+    let needs_proxies = |it: &Part| matches!(it, Part::IdleTables | Part::Copies);
+    if args.wires == Wires::Hosts && parts.iter().any(needs_proxies) {
+        eprintln!("not run: idle-tables and copies: they need --wires proxies");
+        parts.retain(|it| !needs_proxies(it));
     }
     let plan = Plan {
         parts,

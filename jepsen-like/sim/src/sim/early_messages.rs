@@ -253,6 +253,7 @@ mod tests {
             hlc: Hlc(1),
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         }

@@ -143,10 +143,7 @@ impl Invariants {
         let ballot = vote.ballot;
         let proposal = self.proposals.entry((row.clone(), ballot)).or_default();
         proposal.votes.count(by);
-        // A shard's only voter sends no accept request, so its proposal was not observed.
-        if proposal.value.is_none() {
-            self.proposed(row, ballot, &vote.value);
-        }
+        self.proposed(row, ballot, &vote.value);
         self.count(topology, row, ballot);
     }
 

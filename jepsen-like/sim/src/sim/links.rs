@@ -9,7 +9,7 @@
 //!   for the buffer.
 //! - Frames wait at a cut. If the cut lasts, the connection breaks, and reconnects once both directions are open.
 //!
-//! The network's other faults apply to a message after its last part has arrived.
+//! Outside the focus `bulk`, a few connections have a bypass that delivers nothing. The network's other faults apply to a message after its last part has arrived.
 //!
 //! | File | Contents |
 //! | --- | --- |
@@ -60,6 +60,7 @@ pub(super) struct Links {
     /// The newest connection of each sender and receiver.
     connections: BTreeMap<(NodeId, NodeId), Connection>,
     opened: u64,
+    pub(super) has_dead_bypasses: bool,
     /// The time at which each wire will have sent its buffer, in microseconds.
     busy_until_us: BTreeMap<(RegionId, RegionId), u64>,
     /// The unscaled bytes of the entries and rows that have reached each node.
@@ -134,6 +135,7 @@ impl Links {
             scale: Scale::draw(bytes_per_second, random),
             connections: BTreeMap::new(),
             opened: 0,
+            has_dead_bypasses: true,
             busy_until_us: BTreeMap::new(),
             bulk_bytes: BTreeMap::new(),
             monitor: reachability::Monitor::default(),
@@ -300,6 +302,9 @@ impl World {
         let Some(links) = &mut self.links else {
             return;
         };
+        if channel.lane == Lane::Bypass && links.has_dead_bypasses && channel.number % 7 == 3 {
+            return self.census.counts.add(Case::DeadBypass);
+        }
         let rate = match wire.0 == wire.1 {
             true => REGION_RATE,
             false => links.bytes_per_second,

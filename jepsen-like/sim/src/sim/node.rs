@@ -98,6 +98,8 @@ pub struct Node {
     pub(super) collected: Vec<(Row, Stamp)>,
     /// The log entries that its last step has written.
     pub logged: Vec<Write>,
+    /// The values that its last step has sent or logged, and that a message could omit.
+    pub(super) originals: super::omitted::Originals,
     /// The conflicts that its last step has recorded.
     pub(super) conflicts: Vec<Write>,
     /// The rows, index entries and records of indexes that its last step has written or deleted.
@@ -188,6 +190,7 @@ impl Node {
             forgotten: Vec::new(),
             collected: Vec::new(),
             logged: Vec::new(),
+            originals: Default::default(),
             conflicts: Vec::new(),
             written: Vec::new(),
             output: StepOutput::default(),

@@ -65,7 +65,10 @@ pub(super) enum Case {
     ReplacedPush,
     Overflow,
     Bypassed,
+    DeadBypass,
     StaleVote,
+    OmittedValue,
+    ReturnedMessage,
     CopiedPage,
 }
 
@@ -104,6 +107,8 @@ const QUEUE_CASES: &[Minimum] = &[
     (Case::StrongScan, "strong scans", 50),
     (Case::AtomicWrite, "atomic writes", 8),
     (Case::Merge, "merged states", 15),
+    (Case::OmittedValue, "messages with omitted values", 500),
+    (Case::ReturnedMessage, "returned messages", 5),
     (
         Case::CopyOfStrongWrite,
         "copies of strong writes after a change",
@@ -165,6 +170,8 @@ const LINK_CASES: &[Minimum] = &[
     (Case::UrgentLag, "lags of urgent messages", 2000),
     (Case::ReplacedPush, "replies that replaced pushes", 10),
     (Case::Bypassed, "messages that took a bypass", 2000),
+    (Case::DeadBypass, "frames on a dead bypass", 5),
+    (Case::StaleVote, "drops of stale votes", 0),
     (Case::Overflow, "frames that overflowed a buffer", 200),
 ];
 
@@ -230,7 +237,10 @@ impl Census {
         if !self.sees_messages {
             return;
         }
+        self.counts
+            .add_if(Case::OmittedValue, !envelope.omitted.is_empty());
         let (vote, batches) = match &envelope.message {
+            Message::Returned(_) => return self.counts.add(Case::ReturnedMessage),
             Message::Prepare { vote, ballot } => return self.note_ballot(Some(&vote.row), *ballot),
             Message::Chain(Chain::Prepare { ballot, .. }) => {
                 return self.note_ballot(None, *ballot);

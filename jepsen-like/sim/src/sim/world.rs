@@ -28,7 +28,7 @@ use hansa_consistency::effect::Note;
 use hansa_consistency::event::Event;
 use hansa_consistency::key::{NodeId, OpId, RegionId};
 use hansa_consistency::message::{Envelope, Message};
-use hansa_consistency::mutants::Rules;
+use hansa_consistency::mutants::{Mutant, Rules};
 use hansa_consistency::request::{Applied, Refusal, Reply, Request};
 use hansa_consistency::topology::Topology;
 use hansa_jepsen_check::history::{History, Record, Status};
@@ -152,6 +152,7 @@ pub struct World {
     pub(super) rejections: Rejections,
     pub(super) outcomes: Outcomes,
     pub(super) census: Census,
+    originals: super::omitted::Originals,
     /// The seed of the choices that clients share; `None` if the run has no ties.
     pub(super) tie_seed: Option<u64>,
     pub(super) barriers: BarrierMonitor,
@@ -287,6 +288,7 @@ impl World {
             rejections: Rejections::default(),
             outcomes: Outcomes::default(),
             census: Census::default(),
+            originals: Default::default(),
             tie_seed: None,
             barriers: BarrierMonitor::default(),
             readers: None,
@@ -442,13 +444,14 @@ impl World {
 
     fn transmit(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
         let life = self.nodes.get(&from).map_or(0, |node| node.life);
-        self.observer.sent(self.now_us, life, to, &envelope);
+        let whole = self.originals.restore(&envelope);
+        self.observer.sent(self.now_us, life, to, &whole);
         self.census
             .sent(&envelope, self.sizes.batches.caps.group_operations);
         self.probe_promises(&envelope);
         let clock_ms_max = self.clock_ms_max(from);
         self.invariants
-            .check_message(&self.topology, &envelope, clock_ms_max);
+            .check_message(&self.topology, &whole, clock_ms_max);
         if let Message::Heartbeat(heartbeat) = &envelope.message
             && self.profile.stays_connected
         {
@@ -788,6 +791,17 @@ impl World {
         self.sizes.batches.push_bytes /= divisor;
         for node in self.nodes.values_mut() {
             node.retention.page_bytes /= divisor;
+        }
+    }
+
+    /// Lets every third seed omit values of any size, because simulated values are small. Some of these seeds also keep too few values.
+    /// Runs with an unrelated mutant omit nothing. Call it before the run starts.
+    pub(super) fn omit_small_values(&mut self, seed: u64) {
+        let is_tested = self.rules.broken(Mutant::OmittedValueUnchecked);
+        if is_tested || (seed % 3 == 1 && self.rules == Rules::default()) {
+            let caps = &mut self.sizes.batches.caps;
+            caps.least_omitted_bytes = 1;
+            caps.kept_value_bytes = [caps.kept_value_bytes, 5000][(seed / 3 % 2) as usize];
         }
     }
 

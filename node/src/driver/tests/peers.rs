@@ -47,6 +47,7 @@ pub(super) fn from_peer(message: Message) -> Envelope {
         hlc: Hlc::from_ms(now().wall_ms),
         clocks: None,
         marks_weak_writes: false,
+        omitted: Vec::new(),
         also: Vec::new(),
         message,
     }

@@ -42,6 +42,7 @@ fn message(node: &Running, from: u16) -> Body {
         hlc: Hlc(1),
         clocks: None,
         marks_weak_writes: false,
+        omitted: Vec::new(),
         also: Vec::new(),
         message: Message::StartAsk,
     }))

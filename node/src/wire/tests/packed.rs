@@ -49,6 +49,10 @@ fn packable() -> Vec<Envelope> {
     };
     vec![
         pushed.clone(),
+        Envelope {
+            omitted: vec![1, 0],
+            ..pushed.clone()
+        },
         envelope(Message::Relayed(Box::new(pushed))),
         envelope(Message::Append(plain)),
         envelope(committed),

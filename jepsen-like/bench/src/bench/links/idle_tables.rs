@@ -1,15 +1,13 @@
 //! Compares the traffic of idle DynamoDB tables that have a time to live with that of an empty cluster.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hansa_jepsen_cluster::dynamodb::Connection;
-use hansa_jepsen_cluster::target::Target as _;
 use serde::Serialize;
 use serde_json::json;
-use tokio::time::sleep;
 
 use super::Case;
 use crate::bench::bars::Bar;
@@ -66,26 +64,6 @@ impl Case<'_> {
             // The tables' maintenance is periodic, so it needs a longer sample than heartbeats do.
             bytes_per_second: self.traffic(self.time * 2).await?,
         })
-    }
-
-    /// Lets earlier work end for this time, and then measures the bytes per second for as long.
-    async fn traffic(&self, time: Duration) -> Result<f64> {
-        sleep(time).await;
-        let (began, before) = (Instant::now(), self.sent_bytes().await?);
-        sleep(time).await;
-        let elapsed = began.elapsed();
-        Ok((self.sent_bytes().await? - before) / elapsed.as_secs_f64())
-    }
-
-    async fn sent_bytes(&self) -> Result<f64> {
-        let mut sum = 0.0;
-        for node in 0..self.target.layout().nodes() {
-            let bytes = self
-                .target
-                .metric(node, "hansa_peer_bytes_total", &["direction=\"sent\""]);
-            sum += bytes.await.context("cannot read the metrics of a node")?;
-        }
-        Ok(sum)
     }
 }
 

@@ -208,6 +208,7 @@ impl Driver<'_> {
         };
         let factor = (links.bytes_per_second / IMPORTS_PER_SECOND) as usize / IMPORT_BYTES;
         links.scale = Scale::of_bulk(factor);
+        links.has_dead_bypasses = false;
         self.world.divide_page_sizes(factor);
     }
 
@@ -309,6 +310,7 @@ impl Driver<'_> {
     fn overload(&mut self) {
         if let Some(links) = &mut self.world.links {
             (links.bytes_per_second, links.scale) = (RATES[0], Scale::of_bulk(1));
+            links.has_dead_bypasses = false;
         }
         self.wait(STARTUP_US);
         let writers = match self.random.chance(500) {

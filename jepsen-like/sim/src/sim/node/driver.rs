@@ -108,6 +108,8 @@ impl Node {
         let read_pending = self.disk.take_touched_pending();
         self.work = is_transfer.then_some(BackgroundWork::Transfer);
         self.observe(now, &effects);
+        let least = self.batches.caps.least_omitted_bytes;
+        self.originals.collect(&mut effects, least);
         let at_once = self.route(effects, read_pending);
         if self.early.violation.is_some() {
             self.check_due_us = 0;

@@ -125,6 +125,7 @@ impl Cluster {
             hlc: Hlc(self.clock),
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message,
         };

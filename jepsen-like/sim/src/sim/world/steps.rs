@@ -47,6 +47,7 @@ impl World {
         self.replies.before_step(id, &event, now);
         let kind = StepKind::of(&event);
         let at_once = node.handle(now, event);
+        self.originals.extend(std::mem::take(&mut node.originals));
         if let Some(indexes) = &mut self.indexes {
             indexes.after_step(node, now);
         }

@@ -75,6 +75,7 @@ impl Promise {
             configuration: self.configuration,
             clocks: None,
             also: Vec::new(),
+            omitted: Vec::new(),
             message,
             ..*current
         })
@@ -156,6 +157,7 @@ mod tests {
             hlc: Hlc(9),
             clocks: None,
             marks_weak_writes: false,
+            omitted: Vec::new(),
             also: Vec::new(),
             message: Message::StartAsk,
         }
