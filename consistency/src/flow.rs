@@ -15,7 +15,7 @@
 //!
 //! - While everything fits into the window, messages leave whole and in order.
 //! - Otherwise, urgent messages go first, and may exceed the window. Large requests get three quarters of the rest if bulk data waits too.
-//! - While large messages crowd the main connection, urgent messages take the bypass, up to half a window of them.
+//! - While large messages crowd the main connection, urgent messages take the bypass, up to half a window of them. Heartbeats do not.
 //! - Within a class, the keyspaces take turns. The log entries of a keyspace stay in order.
 //! - A log entry is not queued twice: the reply to a pull replaces the queued pushes of its shard.
 //! - A large vote or answer to a read is dropped if it cannot start for seconds. A round ends with its fastest quorum, so the slowest link
@@ -221,7 +221,7 @@ impl<T> Link<T> {
             bytes,
             since: now,
         };
-        if let Some(bypass) = self.bypass_for(class) {
+        if let Some(bypass) = self.bypass_for(class).filter(|_| label.may_bypass()) {
             bypass.push(queued);
             return true;
         }
@@ -360,7 +360,7 @@ impl<T> Link<T> {
         let network_trip = self.bypass.as_mut().and_then(|bypass| {
             bypass.note_main(mark.sent_at);
             is_crowded.then(|| bypass.probe(now))?;
-            bypass.trip(now)
+            bypass.trip()
         });
         let (window, trip) = (self.window.as_mut()?, now.saturating_sub(mark.sent_at));
         window.sample(now, mark.in_flight, trip, network_trip);

@@ -27,7 +27,8 @@ pub(super) struct Bypass<T> {
     sent_at: Duration,
     /// Whether the next frame is sent even if it is empty.
     wants_probe: bool,
-    newest_trip: Option<Duration>,
+    /// The time of sending and the round trip of the newest frame that was acknowledged.
+    newest_trip: Option<(Duration, Duration)>,
     /// The time of sending of the newest frame that the main connection has delivered.
     main_delivered: Duration,
 }
@@ -69,10 +70,10 @@ impl<T> Bypass<T> {
         self.wants_probe || !self.queue.is_empty()
     }
 
-    /// The current round trip. It grows while an acknowledgement is overdue, and is `None` before the first one.
-    pub(super) fn trip(&self, now: Duration) -> Option<Duration> {
-        let oldest = self.marks.front().map_or(now, |it| it.1);
-        Some(self.newest_trip?.max(now.saturating_sub(oldest)))
+    /// The newest round trip, unless it was measured before the main connection's newest one, and so says nothing about the same queue.
+    pub(super) fn trip(&self) -> Option<Duration> {
+        let (sent_at, trip) = self.newest_trip?;
+        (sent_at + 2 * PROBE_INTERVAL >= self.main_delivered).then_some(trip)
     }
 
     pub(super) fn push(&mut self, queued: Queued<T>) {
@@ -109,7 +110,7 @@ impl<T> Bypass<T> {
         let count = self.marks.partition_point(|it| it.0 <= sent_bytes);
         if let Some((position, sent_at)) = self.marks.drain(..count).next_back() {
             self.acknowledged_bytes = position;
-            self.newest_trip = Some(now.saturating_sub(sent_at));
+            self.newest_trip = Some((sent_at, now.saturating_sub(sent_at)));
         }
     }
 }

@@ -52,6 +52,8 @@ pub(super) enum Role {
     /// Urgent at any size.
     Control,
     Request,
+    /// A request that lists the sender's log positions.
+    Positions,
     /// A message of a strong round. The round may end without it, or else repeats it.
     Vote,
     /// The same, for the answer to a read. No admission limits these answers.
@@ -95,6 +97,7 @@ impl Label {
                 shard: *shard,
                 more: *more,
             },
+            Message::ExchangeReply { .. } => Role::Positions,
             Message::Forward { .. } => Role::Forward,
             Message::Snapshot(_)
             | Message::Repair(_)
@@ -115,9 +118,16 @@ impl Label {
     pub(super) fn class(self, bytes: usize) -> Class {
         match self.role {
             Role::Control => Class::Urgent,
-            Role::Request | Role::Vote | Role::Read | Role::Forward => Class::of_request(bytes),
+            Role::Request | Role::Positions | Role::Vote | Role::Read | Role::Forward => {
+                Class::of_request(bytes)
+            }
             _ => Class::Bulk,
         }
+    }
+
+    /// Whether the message may pass bytes that are in flight. If log positions did, the peer would pull entries that are on their way.
+    pub(super) fn may_bypass(self) -> bool {
+        !matches!(self.role, Role::Control | Role::Positions)
     }
 
     /// The memory of a link's queues beyond which the message is dropped, in bytes.

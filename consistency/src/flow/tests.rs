@@ -229,19 +229,21 @@ fn urgent_messages_take_the_bypass_only_beside_large_ones_and_only_up_to_a_limit
     let mut link = Link::default();
     link.start(false);
     link.set_bypass(true);
-    link.push(ms(0), Label::CONTROL, 100, 1);
+    link.push(ms(0), label(Role::Vote, 0), 100, 1);
     assert_eq!(send(&mut link, Lane::Bypass, ms(0)), None);
     assert_eq!(send(&mut link, Lane::Main, ms(0)), Some(Some(1)));
     link.push(ms(0), label(Role::Copy, 0), 1 << 20, 2);
     while send(&mut link, Lane::Main, ms(0)).is_some() {}
+    link.push(ms(0), Label::CONTROL, 100, 9);
+    assert_eq!(send(&mut link, Lane::Main, ms(0)), Some(Some(9)));
     for number in 0..100 {
-        link.push(ms(0), Label::CONTROL, 1000, number);
+        link.push(ms(0), label(Role::Vote, 0), 1000, number);
     }
     let mut count = |lane| std::iter::from_fn(|| send(&mut link, lane, ms(0))).count();
     let (bypassed, others) = (count(Lane::Bypass), count(Lane::Main));
     assert!((16..=33).contains(&bypassed) && bypassed + others == 100);
     link.set_bypass(false);
-    link.push(ms(0), Label::CONTROL, 100, 3);
+    link.push(ms(0), label(Role::Vote, 0), 100, 3);
     assert_eq!(send(&mut link, Lane::Main, ms(0)), Some(Some(3)));
 }
 
@@ -251,7 +253,7 @@ fn a_bypass_that_the_main_connection_has_overtaken_takes_no_messages_until_it_de
     link.set_bypass(true);
     link.push(ms(0), label(Role::Copy, 0), 4 << 20, 0);
     let lane_of = |link: &mut Link<u64>, now, number| {
-        link.push(now, Label::CONTROL, 100, number);
+        link.push(now, label(Role::Vote, 0), 100, number);
         let mut frames = std::iter::from_fn(|| send(link, Lane::Bypass, now));
         let is_bypassed = frames.any(|it| it == Some(number));
         while send(link, Lane::Main, now).is_some() {}

@@ -240,6 +240,9 @@ impl Outbox {
 mod tests {
     use std::sync::Arc;
 
+    use hansa_consistency::key::{ClusterId, NodeId};
+    use hansa_consistency::message::Envelope;
+
     use super::*;
 
     /// Queues a frame that has this number.
@@ -295,7 +298,13 @@ mod tests {
         outbox.push_control("test", Body::Packed(vec![0; 20_000].into()));
         assert!(next(&outbox, main).await.is_some());
         outbox.sent(main, 20_000);
-        assert!(push(&outbox, 3));
+        let request = Envelope::new(ClusterId(0), NodeId(0), Message::StartAsk);
+        let parcel = Parcel {
+            body: Body::Received(3),
+            kind: "test",
+            request_ids: None,
+        };
+        assert!(outbox.push(Label::of(&request), 2, parcel));
         outbox.finish();
         assert_eq!(next(&outbox, bypass).await, Some(Body::Received(3)));
         let mark = outbox.sent(bypass, 2).unwrap();

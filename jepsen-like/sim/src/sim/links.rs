@@ -5,8 +5,8 @@
 //!
 //! All connections from one region to another share a wire. As with TCP, a connection delivers its frames in order and loses none:
 //!
-//! - A frame that overflows the wire's buffer arrives one round trip later. The excess waits at its sender, so a link's bypass waits only
-//!   for the buffer.
+//! - Frames that exceed the wire's buffer wait at their sender, so a link's bypass waits only for the buffer. Meanwhile, one frame in each
+//!   second overflows the buffer, and arrives one round trip later.
 //! - Frames wait at a cut. If the cut lasts, the connection breaks, and reconnects once both directions are open.
 //!
 //! Outside the focus `bulk`, a few connections have a bypass that delivers nothing. The network's other faults apply to a message after its last part has arrived.
@@ -41,6 +41,8 @@ const RATES: [u64; 3] = [1_250_000, 2_500_000, 12_500_000];
 const REGION_RATE: u64 = 125_000_000;
 /// The range of a wire's buffer, in microseconds at the wire's rate.
 const BUFFER_US: (u64, u64) = (20_000, 300_000);
+/// The interval at which a connection with a backlog loses a frame, in microseconds.
+const OVERFLOW_US: u64 = 1_000_000;
 /// The interval at which a frame tries to cross a cut, in microseconds.
 const RETRANSMIT_US: u64 = 200_000;
 /// The time at a cut after which keep-alive pings break a connection, in microseconds.
@@ -109,6 +111,7 @@ struct Connection {
     queued: Arc<()>,
     /// The last time at which a fault has affected the connection, in microseconds.
     disturbed_us: u64,
+    overflowed_us: u64,
 }
 
 #[derive(Debug)]
@@ -199,6 +202,15 @@ impl World {
         node.map(|it| it.life)
     }
 
+    /// Whether a thin link has queued messages, or bulk data on its way.
+    pub(super) fn has_backlog(&self) -> bool {
+        let is_bulk = |it: &(u64, Frame)| matches!(&it.1, Frame::Data(pieces, _) if pieces.iter().any(|it| it.class == Class::Bulk));
+        let mut connections = self.links.iter().flat_map(|it| it.connections.values());
+        connections.any(|it| {
+            it.is_open && (it.link.has_queued_on(Lane::Main) || it.frames[0].iter().any(is_bulk))
+        })
+    }
+
     /// Whether two nodes can connect. The handshake of a thin link does not cross any kind of cut.
     pub(super) fn can_connect(&self, a: NodeId, b: NodeId) -> bool {
         match self.links {
@@ -236,6 +248,7 @@ impl World {
             assembly: BTreeMap::new(),
             queued: Arc::new(()),
             disturbed_us: self.now_us,
+            overflowed_us: 0,
         };
         links.connections.insert((from, to), connection);
     }
@@ -317,15 +330,20 @@ impl World {
         let is_full = *busy_us > full_us;
         *busy_us = self.now_us.max(*busy_us) + takes_us;
         // A bypass and the acknowledgements have no backlog of their own.
-        let overflows = is_full && channel.lane == Lane::Main && !channel.is_reverse;
-        let arrives_us = match overflows {
-            true => *busy_us + 3 * delay_us,
-            false => (*busy_us).min(full_us + takes_us) + delay_us,
+        let has_backlog = is_full && channel.lane == Lane::Main && !channel.is_reverse;
+        let leaves_us = match has_backlog {
+            true => *busy_us,
+            false => (*busy_us).min(full_us + takes_us),
         };
-        self.census.counts.add_if(Case::Overflow, overflows);
         let Some(connection) = links.connection(channel) else {
             return;
         };
+        let overflows = has_backlog && self.now_us >= connection.overflowed_us + OVERFLOW_US;
+        if overflows {
+            connection.overflowed_us = self.now_us;
+        }
+        let arrives_us = leaves_us + if overflows { 3 * delay_us } else { delay_us };
+        self.census.counts.add_if(Case::Overflow, overflows);
         let frames = &mut connection.frames[channel.index()];
         frames.push_back((arrives_us, frame));
         if frames.len() == 1 {

@@ -425,6 +425,7 @@ fn focus_for(mutant: Mutant) -> Option<Focus> {
         | Mutant::SharedEntryAmongNeighbors
         | Mutant::SharedEntryHidesRequests => Some(Focus::Reference),
         Mutant::ErrorDropsToken => Some(Focus::Caps),
+        Mutant::OmittedValueUnchecked => Some(Focus::Queues),
         Mutant::ExpiredCounterContinues
         | Mutant::AddKeepsExpiry
         | Mutant::ClearEndsAfterPage

@@ -172,7 +172,7 @@ const LINK_CASES: &[Minimum] = &[
     (Case::Bypassed, "messages that took a bypass", 2000),
     (Case::DeadBypass, "frames on a dead bypass", 5),
     (Case::StaleVote, "drops of stale votes", 0),
-    (Case::Overflow, "frames that overflowed a buffer", 200),
+    (Case::Overflow, "frames that overflowed a buffer", 5),
 ];
 
 const BULK_CASES: &[Minimum] = &[

@@ -801,7 +801,10 @@ impl World {
         if is_tested || (seed % 3 == 1 && self.rules == Rules::default()) {
             let caps = &mut self.sizes.batches.caps;
             caps.least_omitted_bytes = 1;
-            caps.kept_value_bytes = [caps.kept_value_bytes, 5000][(seed / 3 % 2) as usize];
+            // Returned messages cost time, which runs with thin links measure.
+            if seed % 2 == 1 && self.links.is_none() {
+                caps.kept_value_bytes = 5000;
+            }
         }
     }
 

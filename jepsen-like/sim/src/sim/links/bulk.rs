@@ -208,6 +208,10 @@ impl Driver<'_> {
         };
         let factor = (links.bytes_per_second / IMPORTS_PER_SECOND) as usize / IMPORT_BYTES;
         links.scale = Scale::of_bulk(factor);
+        // The largest window fills the fastest and longest wire, but has no room for the repair of losses.
+        if links.bytes_per_second == RATES[2] {
+            links.buffer_us = links.buffer_us.max(delay_us(RegionId(1), RegionId(2)));
+        }
         links.has_dead_bypasses = false;
         self.world.divide_page_sizes(factor);
     }

@@ -56,10 +56,10 @@ impl Scale {
         }
     }
 
-    /// Divides the period and its budget, which keeps the average load.
+    /// Divides the period, and lowers the average load to at most 60% of a wire. A wire that loses frames cannot carry 90% without a backlog.
     pub(in crate::sim) fn shorten_bursts(&mut self, divisor: usize) {
         self.period_us /= divisor as u64;
-        self.budget /= divisor;
+        self.budget = self.budget / divisor * 2 / 3;
     }
 
     /// The size of a message that is sent over a wire now, in bytes.

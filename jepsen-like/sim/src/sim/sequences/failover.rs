@@ -19,7 +19,7 @@ use crate::sim::world::World;
 
 /// The number of long sessions. Every node is the home of at least one.
 const USERS: usize = 9;
-/// The time without requests before the failure, in microseconds. A session that has seen a write from the last second of the lost
+/// The time without requests or a backlog before the failure, in microseconds. A session that has seen a write from the last second of the lost
 /// replicas may wait for them.
 const QUIET_US: u64 = 2_000_000;
 /// The time in which a running or restarted node notices that a silent peer is unreachable, in microseconds. Until then, a write can store
@@ -110,6 +110,7 @@ pub(super) fn play(driver: &mut Driver<'_>, seed: u64) -> Checked {
     }
     app.serve(driver, &mut users, "before the failure")?;
 
+    driver.require("replication", |it| Ok(!it.world.has_backlog()))?;
     driver.wait(QUIET_US);
     driver.isolate(lost);
     app.nodes.retain(|it| !lost.contains(it));
