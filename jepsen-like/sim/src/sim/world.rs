@@ -794,17 +794,10 @@ impl World {
         }
     }
 
-    /// Lets every third seed omit values of any size, because simulated values are small. Some of these seeds also keep too few values.
-    /// Runs with an unrelated mutant omit nothing. Call it before the run starts.
+    /// Applies [`omit_small_values`](super::caps::omit_small_values), unless an unrelated mutant is on. Call it before the run starts.
     pub(super) fn omit_small_values(&mut self, seed: u64) {
-        let is_tested = self.rules.broken(Mutant::OmittedValueUnchecked);
-        if is_tested || (seed % 3 == 1 && self.rules == Rules::default()) {
-            let caps = &mut self.sizes.batches.caps;
-            caps.least_omitted_bytes = 1;
-            // Returned messages cost time, which runs with thin links measure.
-            if seed % 2 == 1 && self.links.is_none() {
-                caps.kept_value_bytes = 5000;
-            }
+        if self.rules == Rules::default() || self.rules.broken(Mutant::OmittedValueUnchecked) {
+            super::caps::omit_small_values(&mut self.sizes.batches, seed, self.links.is_some());
         }
     }
 

@@ -2,6 +2,7 @@
 
 use clap::ValueEnum as _;
 use hansa_consistency::replica::BatchSizes;
+use hansa_jepsen_sim::sim::caps::omit_small_values;
 use hansa_jepsen_sim::sim::focus::Focus;
 
 /// A follower at this cap postpones comparisons, but the checks of repair need every sweep to finish.
@@ -21,7 +22,8 @@ fn sizes_are_each_lowered_in_some_run_with_restarts() {
     assert!(unchanged.len() > 50, "{unchanged:?}");
     for focus in Focus::value_variants() {
         for seed in 0..100 {
-            let setup = focus.setup(seed, None);
+            let mut setup = focus.setup(seed, None);
+            omit_small_values(&mut setup.sizes.batches, seed, setup.profile.thin_links);
             if setup.profile.faults.crash > 0 {
                 let drawn = lines(&setup.sizes.batches);
                 unchanged.retain(|it| drawn.contains(it));
