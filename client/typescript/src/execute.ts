@@ -421,9 +421,10 @@ class Call {
     const prepare = () => {
       // A retry after an unknown outcome is always sent, because it can only make the outcome clearer.
       if (!wasUnknown && !health.admits(roundTripMs, this.#totalMs, performance.now() - queuedAt, this.#leftMs)) {
+        const queuedMs = Math.floor(performance.now() - queuedAt);
         const why =
-          `the write was not sent, because it had queued for ${Math.floor(performance.now() - queuedAt)} ms and would ` +
-          "probably miss its deadline: queue fewer calls, or increase the deadline";
+          `the write was not sent, because it had queued for ${queuedMs} ms and would probably miss its deadline: ` +
+          "queue fewer calls, or increase the deadline";
         throw new FailedAttempt("permanent", deadlineExceeded(why));
       }
       this.#setOptions(endpoint, this.#requestId(node));
