@@ -684,7 +684,7 @@ impl Peer for PeerService {
             return Err(self.refuse(&hello, &HelloError::UnknownFormat));
         }
         self.refusals.accepted(peer);
-        self.service.heard().greeted(peer);
+        self.service.heard().greeted(peer, hello.start);
         tracing::info!(
             peer = hello.node,
             start = hello.start,

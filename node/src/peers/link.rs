@@ -293,9 +293,9 @@ impl Link {
             self.introduce(&mut client).await?;
             if lane == Lane::Main {
                 self.outbox.open();
+                let known = peer_frame::Body::Known(self.service.known());
+                self.outbox.push_control("known", known);
             }
-            let known = peer_frame::Body::Known(self.service.known());
-            self.outbox.push_control("known", known);
             let mut incoming = client.link(self.outgoing(lane)).await?.into_inner();
             let hello = self.read_hello(&mut incoming).await?;
             if lane == Lane::Main {

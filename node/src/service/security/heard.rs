@@ -16,37 +16,47 @@ const HASH_DIGITS: usize = 64;
 
 /// The latest report of each peer.
 #[derive(Debug, Default)]
-pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerKnown>>);
+pub(crate) struct PeerReports(Mutex<BTreeMap<NodeId, PeerReport>>);
+
+#[derive(Debug, Default)]
+struct PeerReport {
+    /// The start number in the peer's latest handshake.
+    start: u64,
+    known: Option<PeerKnown>,
+}
 
 impl PeerReports {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerKnown>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerReport>> {
         lock(&self.0)
     }
 
-    /// Resets a peer's report after a handshake, because the peer may now run another version or have other settings.
-    pub(crate) fn greeted(&self, peer: NodeId) {
-        self.lock()
-            .entry(peer)
-            .and_modify(|it| (it.closed, it.configuration_version) = (false, 0));
+    /// Resets a peer's report if its handshake shows a restart, because the peer may now run another version or have other settings. A
+    /// further connection of the same process keeps the report.
+    pub(crate) fn greeted(&self, peer: NodeId, start: u64) {
+        let mut reports = self.lock();
+        let report = reports.entry(peer).or_default();
+        if std::mem::replace(&mut report.start, start) != start
+            && let Some(known) = &mut report.known
+        {
+            (known.closed, known.configuration_version) = (false, 0);
+        }
     }
 
     pub(crate) fn said(&self, peer: NodeId, known: PeerKnown) {
         if known.audit_hash.len() <= HASH_DIGITS {
-            self.lock().insert(peer, known);
+            self.lock().entry(peer).or_default().known = Some(known);
         }
     }
 
     pub(crate) fn of(&self, peer: NodeId) -> Option<PeerKnown> {
-        self.lock().get(&peer).cloned()
+        self.lock().get(&peer)?.known.clone()
     }
 
     /// The newest version of the access rules that any peer has reported.
     pub(super) fn newest_rules(&self) -> u64 {
-        self.lock()
-            .values()
-            .map(|it| it.access_version)
-            .max()
-            .unwrap_or(0)
+        let reports = self.lock();
+        let known = reports.values().flat_map(|it| &it.known);
+        known.map(|it| it.access_version).max().unwrap_or(0)
     }
 }
 
@@ -78,5 +88,27 @@ impl Service {
             checks_values: true,
             format_version: self.greeting().map_or(0, |it| it.announced_format().into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_report_survives_a_second_connection_but_not_a_restart() {
+        let (reports, peer) = (PeerReports::default(), NodeId(1));
+        let known = PeerKnown {
+            closed: true,
+            configuration_version: 4,
+            ..PeerKnown::default()
+        };
+        reports.greeted(peer, 10);
+        assert_eq!(reports.of(peer), None);
+        reports.said(peer, known.clone());
+        reports.greeted(peer, 10);
+        assert_eq!(reports.of(peer), Some(known));
+        reports.greeted(peer, 11);
+        assert_eq!(reports.of(peer), Some(PeerKnown::default()));
     }
 }
