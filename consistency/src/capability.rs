@@ -37,6 +37,7 @@ capabilities! {
         RegionalDefault = "the default level regional, which a regional keyspace has unless it sets another `default_level`,",
         ExpiryInPrepare = "a transaction's check of a row's expiration time",
         OmittedValues = "messages that omit the values which their receiver has",
+        VotesInRows = "votes that refer to their row for its value",
     }
 }
 

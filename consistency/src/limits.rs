@@ -482,6 +482,10 @@ pub(crate) const DELEGATE_BYTES_MAX: usize = 256 << 10;
 /// the saving is less than the message's other fields.
 pub(crate) const LEAST_OMITTED_BYTES: usize = 512;
 
+/// The size from which a vote refers to its row instead of storing a chosen value again (`replica/strong/in_row.rs`), in bytes. For a smaller
+/// value, the saving is not worth another write. Never raise it: a change of a smaller row does not look for a reference.
+pub(crate) const LEAST_REFERENCED_BYTES: usize = 256;
+
 /// The memory for the values that peers may omit, in bytes. Half of it has to cover a write's round trips.
 pub(crate) const KEPT_VALUE_BYTES: usize = 16 << 20;
 

@@ -147,6 +147,8 @@ rules! {
     QuorumEqualityInsteadOfAbsorption: Model, Simulator;
     /// A strong read treats the newest accepted value as chosen because a higher ballot is known to be chosen.
     CommitAboveProves: Model;
+    /// A vote keeps referring to its row after a weaker write has changed the row.
+    RowChangeLosesVote: Simulator;
     /// Votes from two different shard epochs count toward the same quorum.
     EpochsCountedTogether: Model, Script("a_stale_epoch_is_refused_and_adopted");
     /// A strong write is acknowledged before its log entry is durable in the local region.

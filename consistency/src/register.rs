@@ -74,13 +74,14 @@
 //! 8. [`watermark`]: the upper bounds that replace the slots of rows that were garbage-collected.
 //! 9. [`bundle`]: several registers in one strong value.
 //! 10. [`fence`]: fencing numbers, and the value that a failed compare-and-set reports.
-//! 11. `paged`: the stored form of a value that has many request IDs.
+//! 11. `paged` and `in_row`: the stored forms of a value that has many request IDs, and of a value whose state is in its row.
 //! 12. `intent`: the steps with which transactions lock a row.
 
 pub mod acceptor;
 pub(crate) mod batches;
 pub mod bundle;
 pub mod fence;
+pub mod in_row;
 pub(crate) mod intent;
 pub mod kept;
 pub(crate) mod operation;

@@ -354,6 +354,11 @@ impl State {
         xxhash_rust::xxh3::xxh3_128(&live)
     }
 
+    /// A digest of the entire state. Unlike [`State::digest`], it differs between any two different states.
+    pub(crate) fn exact_digest(&self) -> u128 {
+        xxhash_rust::xxh3::xxh3_128(&self.to_record())
+    }
+
     /// A register's bytes, even if they have expired. For siblings, the value if there is exactly one. `None` for a deleted row and for
     /// other types.
     pub fn bytes(&self) -> Option<&Bytes> {

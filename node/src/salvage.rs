@@ -17,6 +17,7 @@ use hansa_consistency::layout;
 use hansa_consistency::port::Family;
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::register::in_row::VoteInRow;
 use hansa_consistency::value::State;
 use hansa_consistency::version::Ballot;
 use hansa_proto::v1::{KeyspaceInfo, ShardPage};
@@ -324,6 +325,7 @@ impl Rows<'_> {
                         .map(|it| (Some(it.state), it.chosen)),
                 ),
                 (_, Some((_, part))) if part != layout::ACCEPTED => continue,
+                (_, Some(_)) if VoteInRow::of_record(&value).is_some() => continue,
                 (_, slot) => slot.map(|it| it.0).zip(
                     Accepted::from_slot_record(&value)
                         .ok()

@@ -51,6 +51,8 @@ pub struct Caps {
     pub delegated_bytes: usize,
     /// The size from which a value is omitted from a message if the receiver has it.
     pub least_omitted_bytes: usize,
+    /// The size from which a vote refers to its row for a chosen value.
+    pub least_referenced_bytes: usize,
     /// Bytes of the values that this node keeps, so that peers can omit them.
     pub kept_value_bytes: usize,
     /// Concurrent pulls (requests for missing log entries) that this node sends to one peer in order to catch up.
@@ -108,6 +110,7 @@ impl Default for Caps {
             reserved_ballots: limits::KEPT_ROWS_MAX,
             delegated_bytes: limits::DELEGATE_BYTES_MAX,
             least_omitted_bytes: limits::LEAST_OMITTED_BYTES,
+            least_referenced_bytes: limits::LEAST_REFERENCED_BYTES,
             kept_value_bytes: limits::KEPT_VALUE_BYTES,
             pulls: limits::PULLS_PER_PEER_MAX,
             session_pulls: limits::SESSION_PULLS_PER_PEER_MAX,

@@ -103,6 +103,18 @@ impl<V: PartialEq> Acceptor<V> {
         self.promised == next
     }
 
+    /// Discards the accepted value if a higher ballot is known to be `chosen`, and returns whether it did. The promise remains.
+    ///
+    /// A quorum has accepted the higher ballot, so the discarded value cannot win the prepare phase of a later ballot. That quorum rejects
+    /// every earlier ballot.
+    pub fn discard_superseded(&mut self, chosen: Ballot) -> bool {
+        let is_superseded = self.accepted < chosen;
+        if is_superseded {
+            (self.accepted, self.value) = (Ballot::ZERO, None);
+        }
+        is_superseded
+    }
+
     fn nack(&self) -> Nack {
         Nack {
             promised: self.promised.max(self.accepted),

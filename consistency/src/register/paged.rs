@@ -20,6 +20,7 @@ use crate::codec::{DecodeError, Decoded, Decoder, Encode, Encoder, FORMAT};
 use crate::key::Row;
 use crate::layout;
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::register::strong_value::request_ids::{Remembered, RequestIds};
 use crate::register::strong_value::{StrongValue, put_each};
 use crate::version::Ballot;
@@ -52,7 +53,7 @@ impl Paging {
 
     /// Reads only the start of a stored accepted value. Returns `None` unless the record is a valid head.
     pub(crate) fn of_record(record: &Bytes) -> Option<Paging> {
-        head_fields(record)?.get().ok()
+        head_fields(&VoteInRow::unwrap(record))?.get().ok()
     }
 
     /// Encodes the head of a value.
@@ -131,7 +132,7 @@ impl Accepted {
     /// report it to a proposer as the accepted value.
     ///
     /// # Errors
-    /// [`DecodeError`] if the record is malformed.
+    /// [`DecodeError`] if the record is malformed, or is a [`VoteInRow`].
     pub fn from_slot_record(record: &Bytes) -> Decoded<Accepted> {
         let Some(mut input) = head_fields(record) else {
             return Accepted::from_record(record);
@@ -142,10 +143,14 @@ impl Accepted {
         Ok(accepted)
     }
 
-    /// Like [`Accepted::from_slot_record`], but decodes only the ballot.
-    pub(crate) fn ballot_of_slot_record(record: &Bytes) -> Decoded<Ballot> {
-        let Some(mut input) = head_fields(record) else {
-            return Decoder::record(record)?.get();
+    /// Like [`Accepted::from_slot_record`], but decodes only the ballot, also of a [`VoteInRow`].
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the record is malformed.
+    pub fn ballot_of_slot_record(record: &Bytes) -> Decoded<Ballot> {
+        let record = VoteInRow::unwrap(record);
+        let Some(mut input) = head_fields(&record) else {
+            return Decoder::record(&record)?.get();
         };
         input.get::<Paging>()?;
         input.get()

@@ -39,6 +39,7 @@ use crate::layout;
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::Record;
+use crate::value::State;
 
 /// The indexes in this node's store, including dropped indexes that still have entries.
 #[derive(Debug, Default)]
@@ -59,6 +60,14 @@ pub(crate) struct Indexes {
 /// The value from which a row's entries were computed. It is `None` if the row has no value, or if its keyspace has no index.
 #[derive(Default)]
 pub(crate) struct IndexedValue(Option<Bytes>);
+
+/// What [`Replica::store_row`] needs to know about the record that it replaces.
+#[derive(Default)]
+pub(crate) struct ReplacedRow {
+    pub(crate) indexed: IndexedValue,
+    /// The record's state, if a vote may refer to it.
+    voted: Option<State>,
+}
 
 impl Indexes {
     pub(crate) fn load(reader: &dyn Reader) -> Result<Indexes, Damaged> {
@@ -109,7 +118,7 @@ impl Indexes {
         self.removals.contains_key(&row.shard().keyspace)
     }
 
-    /// The value to pass to [`Replica::store_row`] when this record is replaced.
+    /// The value from which the entries of this record are computed.
     pub(crate) fn value_of(&self, row: &Row, record: Option<&Record>) -> IndexedValue {
         let record = record.filter(|_| self.covers(row));
         IndexedValue(record.and_then(|it| it.state.bytes()).cloned())
@@ -185,12 +194,21 @@ impl Indexes {
 }
 
 impl Replica {
+    /// The value to pass to [`Replica::store_row`] when this record is replaced.
+    pub(crate) fn replaced_row(&self, row: &Row, record: Option<&Record>) -> ReplacedRow {
+        let voted = record.filter(|it| self.may_hold_vote(&it.state));
+        ReplacedRow {
+            indexed: self.indexes.value_of(row, record),
+            voted: voted.map(|it| it.state.clone()),
+        }
+    }
+
     /// Writes or deletes a row, and replaces its index entries.
     pub(crate) fn store_row(
         &mut self,
         step: &mut Step<'_>,
         row: &Row,
-        before: IndexedValue,
+        before: ReplacedRow,
         record: Option<&Record>,
     ) {
         match record {
@@ -205,7 +223,7 @@ impl Replica {
         &mut self,
         step: &mut Step<'_>,
         row: &Row,
-        before: IndexedValue,
+        before: ReplacedRow,
         record: &Record,
         encoded: Bytes,
     ) {
@@ -222,9 +240,13 @@ impl Replica {
         &mut self,
         step: &mut Step<'_>,
         row: &Row,
-        before: IndexedValue,
+        before: ReplacedRow,
         record: Option<&Record>,
     ) {
+        if before.voted.is_some() {
+            self.move_vote_out_of_row(step, row, before.voted, record);
+        }
+        let before = before.indexed;
         if let Some(stored) = record {
             self.split_runs(row.as_bytes(), record);
             let (now, queue_max) = (step.now.monotonic, self.batches.caps.spread_queue);
@@ -268,12 +290,12 @@ impl Replica {
     #[cfg(feature = "mutants")]
     pub(super) fn mutate_copied_value(
         &self,
-        before: IndexedValue,
+        mut before: ReplacedRow,
         row: &Row,
         copied: &Record,
-    ) -> IndexedValue {
+    ) -> ReplacedRow {
         if self.rules.broken(Mutant::CopiedRowNotIndexed) {
-            return self.indexes.value_of(row, Some(copied));
+            before.indexed = self.indexes.value_of(row, Some(copied));
         }
         before
     }

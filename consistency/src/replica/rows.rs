@@ -92,13 +92,13 @@ impl Replica {
             self.note_deleted(row.shard(), since);
         }
         if before.as_ref() != Some(&joined) {
-            let indexed = self.indexes.value_of(row, before.as_ref());
+            let replaced = self.replaced_row(row, before.as_ref());
             #[cfg(feature = "mutants")]
-            let indexed = self.mutate_copied_value(indexed, row, &joined);
+            let replaced = self.mutate_copied_value(replaced, row, &joined);
             match unchanged {
                 // Copy the bytes, because a cached slice would keep its whole page in memory.
-                Some(it) => self.store_encoded_row(step, row, indexed, &joined, shared_copy(it)),
-                None => self.store_row(step, row, indexed, Some(&joined)),
+                Some(it) => self.store_encoded_row(step, row, replaced, &joined, shared_copy(it)),
+                None => self.store_row(step, row, replaced, Some(&joined)),
             }
             self.note_replaced_row(step, row, joined.chosen);
         }

@@ -72,7 +72,7 @@
 //! 9. `late_batches.rs`: forwarded batches that arrive after a tombstone collection.
 //! 10. `recovery.rs`: completing the writes of crashed coordinators.
 //! 11. `reach.rs`: quorum reachability, timeouts and early errors.
-//! 12. `stored.rs`: the stored records of accepted values and their request IDs.
+//! 12. `stored.rs` and `in_row.rs`: the stored records of accepted values and their request IDs.
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
 //! 14. `intents.rs`, `claims.rs`, `links.rs` and `deferred.rs`: the locks of transactions.
 //! 15. `ranges.rs`: strong scans and index queries.
@@ -89,6 +89,7 @@ pub(super) mod coordinator;
 mod deferred;
 pub(super) mod delegation;
 pub(super) mod dependencies;
+mod in_row;
 mod intents;
 mod late_batches;
 mod link_share;

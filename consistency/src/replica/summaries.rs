@@ -39,6 +39,7 @@ use crate::limits::DELETED_MS;
 use crate::port::{Damaged, Family, Reader};
 use crate::record::{Entry, Record};
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::version::{Dot, Origin, Seq};
 
 use super::listing::decode_row;
@@ -99,6 +100,8 @@ impl SummaryAudit {
 pub(crate) struct StoredRows {
     pub(crate) records: BTreeMap<Row, Record>,
     pub(crate) accepted: BTreeMap<Row, Accepted>,
+    /// The rows to which their vote refers, and whether they have its ballot and state.
+    references: Vec<(Row, bool)>,
 }
 
 impl StoredRows {
@@ -113,7 +116,18 @@ impl StoredRows {
         })?;
         visit_family(reader, Family::Slot, |key, value| {
             if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
-                let accepted = Accepted::from_slot_record(&value);
+                let accepted = match VoteInRow::of_record(&value) {
+                    Some(reference) => {
+                        let record = stored.records.get(&row);
+                        let is_in_row = record.is_some_and(|it| {
+                            reference.refers_to(&it.state)
+                                && Accepted::ballot_of_slot_record(&value) == Ok(it.chosen)
+                        });
+                        stored.references.push((row.clone(), is_in_row));
+                        reference.decode_with(record.map(|it| it.state.clone()))
+                    }
+                    None => Accepted::from_slot_record(&value),
+                };
                 let accepted = accepted.map_err(|it| damaged(Family::Slot, &it))?;
                 stored.accepted.insert(row, accepted);
             }
@@ -173,6 +187,12 @@ impl Replica {
         self.audit_conflict_log(reader, audit)?;
         if knows_rows {
             let stored = StoredRows::load(reader)?;
+            for (row, is_in_row) in &stored.references {
+                let holds = *is_in_row || !self.tracks_slots(row.shard());
+                audit.require("votes in rows", holds, || {
+                    format!("{row:?} differs from its vote")
+                });
+            }
             self.audit_unsettled(&stored, audit);
             self.audit_intents(&stored, audit);
             self.audit_tombstone_times(&stored, audit);

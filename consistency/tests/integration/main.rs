@@ -50,5 +50,6 @@ mod support;
 mod transaction_logs;
 mod transactions;
 mod unread;
+mod votes_in_rows;
 mod waiting_streams;
 mod zones;

@@ -3,56 +3,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use hansa_consistency::key::{KeyspaceId, NodeId, OpId, Row};
+use hansa_consistency::key::{KeyspaceId, Row};
 use hansa_consistency::message::{Message, ValueVisitor};
 use hansa_consistency::replica::BatchSizes;
-use hansa_consistency::request::{Answer, Command, Found, Level, Reply, Request};
+use hansa_consistency::request::Command;
 
 use crate::support::Play;
+use crate::support::one_row::{
+    A, BYTES, NODES, assert_value_everywhere, cluster, finish, row, run, start, value, wait,
+};
 
-const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
-const A: NodeId = NODES[0];
-const BYTES: usize = 10_000;
 /// The time after which no node has a value in its cache.
 const COLD: Duration = Duration::from_secs(30);
-
-fn row() -> Row {
-    Row::new(KeyspaceId(0), 1, b"k", b"", None).unwrap()
-}
-
-fn value(number: u8) -> Bytes {
-    vec![number; BYTES].into()
-}
-
-fn cluster() -> Play {
-    let mut play = Play::new();
-    play.run("cluster keyspaces=1");
-    play
-}
-
-fn wait(play: &mut Play, time: Duration) {
-    play.cluster.run_until(play.cluster.now + time);
-}
-
-fn start(play: &mut Play, node: NodeId, command: Command) -> OpId {
-    let deadline = play.cluster.now + Duration::from_secs(5);
-    let mut request = Request::new(command, Level::Strong, deadline);
-    if !request.command.is_read() {
-        request.ttl = Some(Duration::from_secs(3600));
-    }
-    play.cluster.ask(node, request)
-}
-
-fn finish(play: &mut Play, id: OpId) -> Reply {
-    let cluster = &mut play.cluster;
-    cluster.run_until_answered(id, cluster.now + Duration::from_secs(6));
-    cluster.outcomes.remove(&id).unwrap().1.unwrap()
-}
-
-fn run(play: &mut Play, node: NodeId, command: Command) -> Reply {
-    let id = start(play, node, command);
-    finish(play, id)
-}
 
 #[derive(PartialEq, Debug, Default)]
 struct Cost {
@@ -95,25 +57,6 @@ fn cost(play: &mut Play, action: impl FnOnce(&mut Play)) -> Cost {
         }
     }
     cost
-}
-
-fn assert_value_everywhere(play: &mut Play, expected: &Bytes) {
-    for (node, level) in NODES
-        .iter()
-        .flat_map(|it| [(*it, Level::Eventual), (*it, Level::Strong)])
-    {
-        let deadline = play.cluster.now + Duration::from_secs(5);
-        let id = play
-            .cluster
-            .ask(node, Request::new(Command::Get(row()), level, deadline));
-        let Answer::Read { found, .. } = finish(play, id).answer else {
-            panic!("not a read");
-        };
-        assert!(
-            found == Found::Value(expected.clone()),
-            "{node:?}, {level:?}"
-        );
-    }
 }
 
 #[test]

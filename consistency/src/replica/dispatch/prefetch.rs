@@ -22,8 +22,9 @@ use crate::message::{
 };
 use crate::mutants::Mutant;
 use crate::port::{Family, Prefetched, Prefetcher, ScanRange};
-use crate::record::{Entry, Record};
+use crate::record::{Change, Entry, Record};
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::request::{Command, Level, Request, Scan};
 use crate::task::{BackgroundTask, TaskKind};
 use crate::version::{Origin, Seq};
@@ -89,7 +90,8 @@ impl Replica {
                 for row in command.parts().iter().filter_map(Command::row) {
                     match request.level {
                         Level::Strong => self.prefetch_register(row, reads),
-                        Level::Eventual | Level::Session => prefetch_row(row, reads),
+                        _ if command.is_read() => prefetch_row(row, reads),
+                        _ => self.prefetch_changed_row(row, false, reads),
                     }
                 }
             }
@@ -188,13 +190,13 @@ impl Replica {
             Message::Collected(it, _) => self.prefetch_collection(Some(it.round), reads),
             Message::Repair(Repair::Rows { rows, .. }) => {
                 for (row, _) in rows {
-                    prefetch_row(row, reads);
+                    self.prefetch_changed_row(row, false, reads);
                     self.prefetch_regional_vote(row, reads);
                 }
             }
             Message::Repair(Repair::Fetched { rows, .. }) => {
                 for (row, _) in rows {
-                    self.prefetch_regional_vote(row, reads);
+                    self.prefetch_register(row, reads);
                 }
             }
             Message::Repair(Repair::Fetch { rows }) => {
@@ -256,8 +258,12 @@ impl Replica {
             TaskKind::Slots(from) => {
                 let (records, bytes) = (self.batches.scanned_slots, RANGE_BYTES_MAX);
                 let range = ScanRange::new(Family::Slot, from.clone(), None, records, bytes);
-                for (row, _) in accepted_rows(range, reads) {
-                    prefetch_row(&row, reads);
+                for (row, stored) in accepted_rows(range, reads) {
+                    if VoteInRow::of_record(&stored).is_none() {
+                        self.prefetch_changed_row(&row, false, reads);
+                    } else if self.votes_alone(&row) {
+                        self.prefetch_register(&row, reads);
+                    }
                 }
             }
         }
@@ -269,6 +275,13 @@ impl Replica {
         reads.get(Family::Slot, &layout::slot(row, layout::PROMISED));
         if let Some(record) = reads.get(Family::Slot, &layout::slot(row, layout::ACCEPTED)) {
             self.prefetch_request_ids(row, &record, reads);
+        }
+    }
+
+    /// The rows that an entry changes.
+    fn prefetch_changes(&self, entry: &Entry, reads: &mut dyn Prefetcher) {
+        for Change { row, state, .. } in &entry.changes {
+            self.prefetch_changed_row(row, self.may_hold_vote(state), reads);
         }
     }
 
@@ -332,7 +345,7 @@ impl Replica {
         let known = usize::try_from(next.saturating_sub(run.first)).unwrap_or(usize::MAX);
         for record in run.entries.iter().skip(known) {
             if let Ok(entry) = Entry::from_record(record) {
-                prefetch_changes(&entry, reads);
+                self.prefetch_changes(&entry, reads);
             }
         }
     }
@@ -351,7 +364,7 @@ impl Replica {
         for seq in log.applied + 1..=committed.min(log.logged) {
             let record = reads.get(Family::Log, &layout::entry(shard, origin, seq));
             if let Some(entry) = record.and_then(|it| Entry::from_record(&it).ok()) {
-                prefetch_changes(&entry, reads);
+                self.prefetch_changes(&entry, reads);
             }
         }
     }
@@ -375,7 +388,7 @@ impl Replica {
     ) {
         if let Some(held) = self.shards.get(&shard) {
             for (_, entry) in held.uncommitted.range((origin, 0)..=(origin, upto)) {
-                prefetch_changes(entry, reads);
+                self.prefetch_changes(entry, reads);
             }
         }
     }
@@ -436,9 +449,18 @@ impl Replica {
         if let Some((last, _)) = page.rows.last().filter(|_| page.more) {
             range.to = range_after(page.shard, last.as_bytes()).map(|(behind, _)| behind);
         }
-        if let Prefetched::Until(next) = reads.scan(range, &mut |_, _| {}) {
+        let mut voted = Vec::new();
+        let prefetched = reads.scan(range, &mut |key, stored| {
+            if self.stored_row_may_hold_vote(stored) {
+                voted.extend(Row::from_bytes(key.clone()));
+            }
+        });
+        for row in voted {
+            self.prefetch_reference(&row, reads);
+        }
+        if let Prefetched::Until(next) = prefetched {
             for (row, _) in page.rows.iter().filter(|(row, _)| *row.as_bytes() >= next) {
-                prefetch_row(row, reads);
+                self.prefetch_changed_row(row, false, reads);
             }
         }
     }
@@ -465,11 +487,21 @@ impl Replica {
         }
         let range = shard_range(Family::Slot, fetch.shard, &fetch.after, usize::MAX, bytes);
         if let Some(range) = range.filter(|_| fetch.votes != Votes::None) {
+            let mut referenced_bytes = 0;
             for (row, record) in accepted_rows(range, reads) {
                 if fetch.votes != Votes::Ballots {
                     self.prefetch_request_ids(&row, &record, reads);
                 }
-                if fetch.votes == Votes::BareValues {
+                if VoteInRow::of_record(&record).is_some() {
+                    // The page ends with the referenced row that fills it. A row that is not loaded yet counts with the least size.
+                    let stored = reads.get(Family::Data, row.as_bytes());
+                    let record = stored.and_then(|it| Record::from_record(&it).ok());
+                    let least = self.batches.caps.least_referenced_bytes;
+                    referenced_bytes += record.map_or(least, |it| it.state.size());
+                    if referenced_bytes > bytes {
+                        break;
+                    }
+                } else if fetch.votes == Votes::BareValues {
                     prefetch_row(&row, reads);
                 }
             }
@@ -523,12 +555,6 @@ impl Replica {
 
 fn prefetch_row(row: &Row, reads: &mut dyn Prefetcher) {
     reads.get(Family::Data, row.as_bytes());
-}
-
-fn prefetch_changes(entry: &Entry, reads: &mut dyn Prefetcher) {
-    for change in &entry.changes {
-        prefetch_row(&change.row, reads);
-    }
 }
 
 /// Requests consecutive ranges of shards that share one limit. Each range starts after the given key.

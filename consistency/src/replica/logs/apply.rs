@@ -243,7 +243,7 @@ impl Replica {
         #[cfg(feature = "mutants")]
         let change: &Change = &self.mutate_change(writer.region, change);
         let change = &*self.with_own_ballot(change);
-        let indexed = self.indexes.value_of(&change.row, before.as_ref());
+        let replaced = self.replaced_row(&change.row, before.as_ref());
         let (record, changed) = Record::apply_from(before, writer, entry, change, self.rules);
         if !changed {
             self.note_losing_write(step, &change.row, change.state.bytes(), &record);
@@ -267,7 +267,10 @@ impl Replica {
             self.note_deleted(change.row.shard(), since);
         }
         if changed || record.chosen > chosen {
-            self.store_row(step, &change.row, indexed, Some(&record));
+            self.store_row(step, &change.row, replaced, Some(&record));
+            if change.chosen > Ballot::ZERO && self.may_hold_vote(&change.state) {
+                self.shrink_vote(step, &change.row, &record);
+            }
         }
     }
 }

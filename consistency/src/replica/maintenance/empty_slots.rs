@@ -19,6 +19,7 @@ use crate::limits::{COLLECT_LOOK_MS, COLLECT_ROW_BYTES};
 use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::tombstone::Tombstone;
 use crate::version::Ballot;
 
@@ -164,7 +165,9 @@ impl Replica {
         }
         let mut decoded = Ok(());
         let scanned = step.scan(Family::Slot, &from, &to, &mut |key, record| {
-            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key) {
+            if let Some((row, layout::ACCEPTED)) = layout::slot_row(key)
+                && VoteInRow::of_record(&record).is_none()
+            {
                 match Accepted::from_slot_record(&record).map(|it| empty_since(&it.value)) {
                     Ok(Some(used)) if used < before => search.batch.push(row),
                     Ok(Some(used)) => search.note(shard, used),

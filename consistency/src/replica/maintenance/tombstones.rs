@@ -797,8 +797,8 @@ impl Replica {
             // In a collection of empty slots, the replicas have not agreed on a tombstone.
             if !record.retired && *state != NO_STATE {
                 record.retired = true;
-                let indexed = self.indexes.value_of(row, Some(&record));
-                self.store_row(step, row, indexed, Some(&record));
+                let replaced = self.replaced_row(row, Some(&record));
+                self.store_row(step, row, replaced, Some(&record));
             }
         }
         if self.rules.broken(Mutant::NoFloor) {
@@ -817,9 +817,11 @@ impl Replica {
             };
             let is_used = self.strong.rows().any(|it| it == row);
             if (record.retired || any) && record.state.digest() == *state && !is_used {
-                let is_indexed = !self.rules.broken(Mutant::CollectedRowKeepsEntry);
-                let indexed = self.indexes.value_of(row, is_indexed.then_some(&record));
-                self.store_row(step, row, indexed, None);
+                let mut replaced = self.replaced_row(row, Some(&record));
+                if self.rules.broken(Mutant::CollectedRowKeepsEntry) {
+                    replaced.indexed = Default::default();
+                }
+                self.store_row(step, row, replaced, None);
                 step.note(Note::DeletionForgotten);
             }
         }

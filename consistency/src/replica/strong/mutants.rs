@@ -232,9 +232,9 @@ impl Replica {
             extension: Bytes::new(),
         };
         if let Ok(before) = self.record(step, row) {
-            let indexed = self.indexes.value_of(row, before.as_ref());
+            let replaced = self.replaced_row(row, before.as_ref());
             let (record, _) = Record::apply(before, self.me.region, &entry, &change, self.rules);
-            self.store_row(step, row, indexed, Some(&record));
+            self.store_row(step, row, replaced, Some(&record));
         }
     }
 }

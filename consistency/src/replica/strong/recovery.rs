@@ -31,6 +31,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::StrongValue;
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::request::{Command, Level, Request};
 use crate::task::TaskKind;
 use crate::version::Ballot;
@@ -243,10 +244,14 @@ impl Replica {
 
     fn check_unsettled_slot(
         &mut self,
-        step: &Step<'_>,
+        step: &mut Step<'_>,
         row: Row,
         value: &Bytes,
     ) -> Result<(), Damaged> {
+        if VoteInRow::of_record(value).is_some() {
+            self.check_reference(step, &row);
+            return Ok(());
+        }
         let accepted = Accepted::from_slot_record(value).map_err(|e| damaged(Family::Slot, &e))?;
         let is_held = self.shards.contains_key(&row.shard());
         if is_held && accepted.value.has_intents() {
@@ -255,13 +260,17 @@ impl Replica {
         self.maintenance.note_accepted(&row, &accepted.value);
         // Treat a damaged row as having no chosen value instead of reporting the damage, so that it does not stop this node from voting.
         // The row stays unsettled until it is repaired.
-        let chosen = || self.record(step, &row).ok().flatten().map(|it| it.chosen);
-        if is_held
-            && accepted.value.state.is_some()
-            && chosen().is_none_or(|it| it < accepted.ballot)
-        {
-            let known = self.strong.unsettled.rows.entry(row);
-            known.or_insert((accepted.ballot, step.now.monotonic));
+        if is_held && accepted.value.state.is_some() {
+            match self.record(step, &row) {
+                // The vote may be from an older stored format, or may have arrived after its row.
+                Ok(Some(record)) if record.chosen >= accepted.ballot => {
+                    self.shrink_vote(step, &row, &record);
+                }
+                _ => {
+                    let known = self.strong.unsettled.rows.entry(row);
+                    known.or_insert((accepted.ballot, step.now.monotonic));
+                }
+            }
         }
         Ok(())
     }

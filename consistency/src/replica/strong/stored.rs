@@ -85,7 +85,7 @@ impl Replica {
         row: &Row,
         record: &Bytes,
     ) -> Result<Accepted, Damaged> {
-        let mut accepted = Accepted::from_slot_record(record).map_err(|e| damaged_slot(row, &e))?;
+        let mut accepted = self.decode_vote(step, row, record)?;
         if let Some(paging) = Paging::of_record(record) {
             let table = self.load_request_ids(step, row, paging)?;
             Arc::make_mut(&mut accepted.value).replace_request_ids(table);
@@ -231,7 +231,7 @@ fn read_pages(
     table.map_err(|error| damaged_slot(row, &error))
 }
 
-fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
+pub(super) fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
     Damaged {
         key: layout::slot(row, layout::ACCEPTED),
         ..damaged(Family::Slot, error)

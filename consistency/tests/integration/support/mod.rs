@@ -32,6 +32,7 @@ mod disk;
 mod durable_disk;
 mod indexes;
 mod migration;
+pub(crate) mod one_row;
 mod play;
 pub(crate) mod post;
 mod processes;

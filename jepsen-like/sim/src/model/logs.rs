@@ -53,6 +53,10 @@ impl World {
         for change in &entry.changes {
             let before = node.record.take();
             let (record, _) = Record::apply(before, region, entry, change, self.rules);
+            if self.shape.discards_votes {
+                node.slot.discard_superseded(record.chosen);
+                node.written.discard_superseded(record.chosen);
+            }
             node.record = Some(record);
         }
         let (record, applied) = (node.record.as_ref(), node.applied.get(&origin));

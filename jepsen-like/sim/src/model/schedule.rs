@@ -33,6 +33,7 @@ pub(super) fn run(seed: u64, rules: Rules, readable: bool) -> Option<Outcome> {
     shape.is_regional = seed.is_multiple_of(3)
         && shape.per_region == 1
         && shape.value_type == hansa_consistency::topology::ValueType::Register;
+    shape.discards_votes = seed.is_multiple_of(2);
     let mut world = World::new(shape, random, rules, readable)?;
     let steps = STEPS * (1 + world.nodes.len() as u64) / 4;
     for _ in 0..steps {

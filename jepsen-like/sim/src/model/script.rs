@@ -18,6 +18,7 @@ use super::world::{Body, Envelope, Shape, World};
 pub fn commit_above_accepted(rules: Rules) -> Option<String> {
     let shape = Shape {
         is_regional: false,
+        discards_votes: false,
         regions: 3,
         per_region: 1,
         value_type: ValueType::Counter,

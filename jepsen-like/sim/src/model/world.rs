@@ -51,6 +51,8 @@ pub(super) struct Shape {
     pub(super) eventual: usize,
     /// Whether the acceptors are the replicas of one region of a regional keyspace. Eventual writes then come from other regions.
     pub(super) is_regional: bool,
+    /// Whether an acceptor discards its vote when its row shows a higher chosen ballot. The product does that for large values.
+    pub(super) discards_votes: bool,
 }
 
 impl Shape {
@@ -64,6 +66,7 @@ impl Shape {
         };
         Shape {
             is_regional: false,
+            discards_votes: false,
             regions,
             per_region,
             value_type: match register {

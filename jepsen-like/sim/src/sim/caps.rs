@@ -189,10 +189,13 @@ pub(super) fn lower_some(caps: &[Cap], sizes: &mut BatchSizes, random: &mut Rand
 }
 
 /// Lets every third seed omit values of any size, because simulated values are small. Half of these seeds also keep too few values, except
-/// with thin links, whose runs measure the time that returned messages would cost.
+/// with thin links, whose runs measure the time that returned messages would cost. In every second seed, votes refer to rows of any size.
 pub fn omit_small_values(sizes: &mut BatchSizes, seed: u64, has_thin_links: bool) {
     if seed % 3 == 1 {
         sizes.caps.least_omitted_bytes = 1;
+    }
+    if seed % 2 == 1 {
+        sizes.caps.least_referenced_bytes = 1;
     }
     if seed % 6 == 1 && !has_thin_links {
         sizes.caps.kept_value_bytes = 5000;

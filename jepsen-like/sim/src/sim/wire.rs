@@ -55,9 +55,12 @@ mod tests;
 
 use std::sync::Arc;
 
+use hansa_consistency::codec::Encode as _;
 use hansa_consistency::configuration::Chain;
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::message::{Envelope, Message, Vote};
+use hansa_consistency::port::{Family, Write};
+use hansa_consistency::record::Record;
 use hansa_consistency::topology::Topology;
 use hansa_consistency::version::Ballot;
 use hansa_jepsen_check::nemesis::Data;
@@ -148,6 +151,17 @@ impl Observer {
     /// Records a fault of a stopped node's disk.
     pub(super) fn data_changed(&mut self, node: NodeId, data: Data) {
         self.senders.data_changed(node, data);
+    }
+
+    /// Records the chosen ballots in the rows that a node has written.
+    pub(super) fn rows_written(&mut self, node: NodeId, writes: &[Write]) {
+        for write in writes.iter().filter(|it| it.family == Family::Data) {
+            if let Some(Ok(record)) = write.value.as_ref().map(Record::from_record)
+                && let Some(row) = Row::from_bytes(write.key.clone())
+            {
+                self.register.note_chosen(node, row, record.chosen);
+            }
+        }
     }
 
     /// Checks an envelope that leaves its node. `life` rises with each crash of that node.

@@ -25,6 +25,7 @@ use hansa_consistency::limits::{DEADLINE_DEFAULT_MS, DEADLINE_MAX_MS};
 use hansa_consistency::port::{Damaged, Family};
 use hansa_consistency::record::Record;
 use hansa_consistency::register::acceptor::Accepted;
+use hansa_consistency::register::in_row::VoteInRow;
 use hansa_consistency::request::{Command, Level, Reason, Refusal, Request, Scan};
 use hansa_consistency::topology::Keyspace;
 use hansa_consistency::value::State;
@@ -477,7 +478,7 @@ fn undecided(
             "the storage key is not a valid row key".to_owned(),
         ));
     };
-    if part != layout::ACCEPTED {
+    if part != layout::ACCEPTED || VoteInRow::of_record(record).is_some() {
         return Ok(None);
     }
     let slot = |error: DecodeError| damaged(Family::Slot, error.to_string());

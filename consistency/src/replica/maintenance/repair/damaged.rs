@@ -22,7 +22,7 @@ use crate::mutants::Mutant;
 use crate::port::Family;
 use crate::record::{Entry, Record};
 use crate::replica::Replica;
-use crate::replica::indexes::IndexedValue;
+use crate::replica::indexes::ReplacedRow;
 use crate::replica::step::Step;
 use crate::version::{Origin, Seq};
 
@@ -155,16 +155,19 @@ impl Replica {
                 // The copy may contain data that this replica has garbage-collected, so wait for another copy.
                 continue;
             }
-            // Prefer the local record if it is readable after all, for example because an intact copy is still in memory.
+            // Prefer the local record if it is readable after all, for example because an intact copy is still in memory. A vote that
+            // refers to the row can show that the record is wrong.
+            let vote = self.load_accepted(step, &row);
             let whole = match self.record(step, &row) {
-                Ok(mine) => Some(mine),
-                Err(_) => self.rebuilt(step, &row, &record, &ends, retired),
+                Ok(mine) if !vote.is_err_and(|it| it.family == Family::Data) => Some(mine),
+                _ => self.rebuilt(step, &row, &record, &ends, retired),
             };
             // The next attempt queries another peer.
             let Some(record) = whole else {
                 continue;
             };
-            self.store_row(step, &row, IndexedValue::default(), record.as_ref());
+            self.store_row(step, &row, ReplacedRow::default(), record.as_ref());
+            self.move_vote_out_of_row(step, &row, None, record.as_ref());
             if let Some(record) = &record {
                 self.note_copied_row(step, &row, record);
                 self.note_replaced_row(step, &row, record.chosen);

@@ -12,10 +12,12 @@ use crate::message::{Fetch, Need, Page, Prefix, Rejoin, Remains, Run, Votes};
 use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::register::paged::Paging;
 use crate::replica::Replica;
-use crate::replica::step::{Step, damaged};
+use crate::replica::step::Step;
 use crate::replica::stored::{read_page, read_run};
+use crate::value::State;
 
 impl Replica {
     /// Builds the response to a request. `None` if this node cannot respond yet, in which case the requester retries.
@@ -74,25 +76,25 @@ impl Replica {
             _ => read_page(step, Family::Slot, shard, &fetch.after, room, false)?,
         };
         let needs_request_ids = fetch.votes != Votes::Ballots;
-        let (mut next, mut id_bytes) = (slots.last().filter(|_| more), 0);
+        let (mut next, mut further_bytes) = (slots.last().filter(|_| more), 0);
         for slot @ (key, record) in &slots {
             let Some((row, layout::ACCEPTED)) = layout::slot_row(key) else {
                 continue;
             };
             let Accepted { ballot, value } = match needs_request_ids {
                 true => self.decode_accepted(step, &row, record)?,
-                false => {
-                    Accepted::from_slot_record(record).map_err(|e| damaged(Family::Slot, &e))?
-                }
+                false => self.decode_vote(step, &row, record)?,
             };
             if Paging::of_record(record).is_some() {
-                id_bytes += value.request_ids().estimated_bytes();
+                further_bytes += value.request_ids().estimated_bytes();
+            }
+            if VoteInRow::of_record(record).is_some() {
+                further_bytes += value.state.as_ref().map_or(0, State::size);
             }
             let vote = self.voted(step, row, ballot, value, fetch.votes);
             page.votes.push(vote);
-            // Limit the size of the request IDs separately. They are stored in records of their own, which can lie beyond the records that
-            // `read_page` counted.
-            if id_bytes > room {
+            // Limit the size of the request IDs and referenced rows separately, because `read_page` has not counted their records.
+            if further_bytes > room {
                 next = Some(slot);
                 break;
             }

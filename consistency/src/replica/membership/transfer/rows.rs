@@ -370,9 +370,11 @@ impl Replica {
                 && let Ok((row, record)) = decode_row(&key, &value)
                 && record.touched.newest() <= page.retired
             {
-                let is_indexed = !self.rules.broken(Mutant::ForgottenRowKeepsEntry);
-                let indexed = self.indexes.value_of(&row, is_indexed.then_some(&record));
-                forgotten.push((row, indexed));
+                let mut replaced = self.replaced_row(&row, Some(&record));
+                if self.rules.broken(Mutant::ForgottenRowKeepsEntry) {
+                    replaced.indexed = Default::default();
+                }
+                forgotten.push((row, replaced));
             }
             ControlFlow::Continue(())
         });
@@ -382,8 +384,8 @@ impl Replica {
             last_key = last_key.max(Some(page.after.clone().max(damage.key.clone())));
             self.handle_damage(step, damage);
         }
-        for (row, indexed) in forgotten {
-            self.store_row(step, &row, indexed, None);
+        for (row, replaced) in forgotten {
+            self.store_row(step, &row, replaced, None);
         }
         last_key.filter(|_| is_unfinished)
     }

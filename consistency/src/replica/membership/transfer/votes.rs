@@ -18,7 +18,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::codec::Encode;
 use crate::key::{Row, ShardId};
 use crate::limits::TRANSFER_PROPOSE_AFTER_MS;
 use crate::message::{Voted, Votes};
@@ -57,6 +56,9 @@ impl Replica {
                 self.store_accepted(step, row, *ballot, &value);
                 if let Ok(Some(known)) = self.record(step, row) {
                     self.strong.note_chosen(row, known.chosen);
+                    if known.chosen == *ballot {
+                        self.shrink_vote(step, row, &known);
+                    }
                 }
                 taken += 1;
             }
@@ -78,7 +80,7 @@ impl Replica {
         let mut value = vote.value.clone()?;
         if let Some(digest) = vote.bare {
             let state = self.record(step, &vote.row).ok().flatten()?.state;
-            if digest_of(&state) != digest {
+            if state.exact_digest() != digest {
                 return None;
             }
             Arc::make_mut(&mut value).state = Some(state);
@@ -138,14 +140,8 @@ impl Replica {
         Voted {
             row,
             ballot,
-            bare: left_out.flatten().as_ref().map(digest_of),
+            bare: left_out.flatten().as_ref().map(State::exact_digest),
             value: (requested != Votes::Ballots).then_some(value),
         }
     }
-}
-
-/// The digest that is sent instead of a value's state. It covers the entire state, because two replicas that accepted the same ballot must
-/// have exactly the same value.
-fn digest_of(state: &State) -> u128 {
-    xxhash_rust::xxh3::xxh3_128(&state.to_record())
 }

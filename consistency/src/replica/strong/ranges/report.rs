@@ -21,6 +21,7 @@ use crate::mutants::Mutant;
 use crate::port::{Damaged, Family};
 use crate::record::Record;
 use crate::register::acceptor::Accepted;
+use crate::register::in_row::VoteInRow;
 use crate::replica::Replica;
 use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{ListedRow, Listing};
@@ -195,6 +196,9 @@ impl Replica {
         let Some(stored) = step.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))? else {
             return Ok(RowStatus::Settled);
         };
+        if VoteInRow::of_record(&stored).is_some() {
+            return Ok(record.map_or(RowStatus::Settled, |_| RowStatus::Chosen));
+        }
         let Accepted { ballot, value } =
             Accepted::from_slot_record(&stored).map_err(|it| damaged(Family::Slot, &it))?;
         let chosen = record.map_or(Ballot::ZERO, |it| it.chosen);

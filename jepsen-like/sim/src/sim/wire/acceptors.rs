@@ -17,6 +17,8 @@ pub(super) struct Votes {
     pub(super) reports: Option<Ballot>,
     /// Whether `reports` is the highest ballot of several acceptors, and so only an upper bound for the sender.
     pub(super) is_report_merged: bool,
+    /// The acceptor may have discarded its acceptances below this ballot, so they do not bind `reports`.
+    pub(super) discarded_below: Option<Ballot>,
     /// The ballot that the acceptor promises.
     pub(super) promises: Option<Ballot>,
     /// Whether the protocol allows the same promise twice.
@@ -60,7 +62,8 @@ impl<K: Ord + Clone + Debug> Acceptors<K> {
             self.accepted.raise(key, ballot, check.sent);
         }
         if let Some(ballot) = votes.reports {
-            self.check_not_below_accepted(check, key, ballot, Rule::Report, "reports", &|at| {
+            let claim = (ballot, votes.discarded_below);
+            self.check_not_below_accepted(check, key, claim, Rule::Report, "reports", &|at| {
                 binds(Rule::Report, at)
             });
             if !votes.is_report_merged {
@@ -93,21 +96,23 @@ impl<K: Ord + Clone + Debug> Acceptors<K> {
             let problem = format!("{key:?} accepts {ballot:?} despite its {promise:?}");
             check.report(Rule::Acceptance, &problem, Some(at));
         }
-        self.check_not_below_accepted(check, key, ballot, Rule::Acceptance, "accepts", binds);
+        let claim = (ballot, None);
+        self.check_not_below_accepted(check, key, claim, Rule::Acceptance, "accepts", binds);
     }
 
-    /// Checks that a ballot is not below an earlier acceptance. `verb` says what the message does with the ballot.
+    /// Checks that a ballot is not below an earlier acceptance that is at least `least`. `verb` says what the message does with the ballot.
     fn check_not_below_accepted(
         &mut self,
         check: &mut Check<'_>,
         key: &K,
-        ballot: Ballot,
+        (ballot, least): (Ballot, Option<Ballot>),
         rule: Rule,
         verb: &str,
         binds: &dyn Fn(&Sent) -> bool,
     ) {
         let now = check.sent;
-        let is_higher = |it: Ballot, at: &Sent| it > ballot && at.precedes(&now);
+        let is_higher =
+            |it: Ballot, at: &Sent| it > ballot && Some(it) >= least && at.precedes(&now);
         if let Some((accepted, at)) = self.accepted.contradicted(key, is_higher, binds) {
             let problem = format!("{key:?} {verb} {ballot:?} after it accepted {accepted:?}");
             check.report(rule, &problem, Some(at));

@@ -7,6 +7,7 @@
 //! | Rebalancing may have deleted the shard at the node. | W1 to W3, W7 | The slots and the epoch are deleted with the shard. |
 //! | The node restarted, and a shard transfer sent it the ballot. | W1 | The restart promise does not apply to a copied chosen value. |
 //! | A tombstone collection named the row, and the node reports no value. | W3 | The watermark keeps only the promise. |
+//! | The node's row has shown a higher ballot as chosen, and the node reports no value. | W3 | A superseded vote is discarded. |
 //!
 //! A lost tail is not an exception. The sequence file covers every vote, so the node either keeps its votes or gets a new incarnation.
 
@@ -45,6 +46,8 @@ pub(super) struct Register {
     promisers: BTreeMap<(Row, Ballot, ShardEpoch), Tally>,
     /// The rows that a tombstone collection has named.
     collected: BTreeSet<Row>,
+    /// The highest ballot that each node's row has shown as chosen.
+    shown: BTreeMap<(NodeId, Row), Ballot>,
     /// The votes that shard transfers have sent to each node.
     copied: BTreeSet<(NodeId, Row, Ballot)>,
 }
@@ -88,6 +91,11 @@ fn report(accepted: Ballot, promises: Option<Ballot>) -> Votes {
 }
 
 impl Register {
+    pub(super) fn note_chosen(&mut self, node: NodeId, row: Row, chosen: Ballot) {
+        let shown = self.shown.entry((node, row)).or_insert(chosen);
+        *shown = chosen.max(*shown);
+    }
+
     pub(super) fn observe(&mut self, check: &mut Check<'_>, message: &Message) {
         if let Some((vote, votes)) = self.votes_in(message) {
             self.check_votes(check, vote, votes);
@@ -168,7 +176,7 @@ impl Register {
         })
     }
 
-    fn check_votes(&mut self, check: &mut Check<'_>, vote: &Vote, votes: Votes) {
+    fn check_votes(&mut self, check: &mut Check<'_>, vote: &Vote, mut votes: Votes) {
         let (now, placements) = (check.sent, check.placements);
         let (node, row, epoch) = (now.node, &vote.row, vote.epoch);
         let shard = row.shard();
@@ -187,13 +195,17 @@ impl Register {
         }
         self.epochs.raise(&(node, shard), epoch, now);
 
+        let reports_nothing = votes.reports == Some(Ballot::ZERO) || votes.is_report_merged;
+        if reports_nothing {
+            votes.discarded_below = self.shown.get(&(node, row.clone())).copied();
+        }
         let (copied, collected) = (&self.copied, &self.collected);
         let was_copied = |at: &Sent| {
             let is_sent = |ballot: Ballot| copied.contains(&(node, row.clone(), ballot));
             at.life < now.life && votes.accepts.is_some_and(is_sent)
         };
         let was_collected = |at: &Sent| {
-            (votes.reports == Some(Ballot::ZERO) || votes.is_report_merged)
+            reports_nothing
                 && (collected.contains(row)
                     || placements.may_collect_alone(node, shard, at.version, now.version))
         };

@@ -52,6 +52,7 @@ impl World {
             indexes.after_step(node, now);
         }
         self.rejections.after_step(node);
+        self.observer.rows_written(id, &node.written);
         let (life, wake) = (node.life, node.wake_us);
         self.losses.observe(node, now);
         if self.profile.evicts {

@@ -244,6 +244,23 @@ fn copied_vote_may_be_below_a_promise_from_before_a_restart() {
 }
 
 #[test]
+fn vote_may_be_discarded_only_after_its_row_has_shown_a_higher_ballot() {
+    for (shown, message, violated) in [
+        (6, read_answer(0), ""),
+        (5, read_answer(0), "W3"),
+        (6, read_answer(3), "W3"),
+        (6, accepted(4, false), "W1"),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.send(accepted(5, false));
+        let row = message.register_row().unwrap().clone();
+        let register = &mut cluster.observer.register;
+        register.note_chosen(NodeId(0), row, ballot(shown));
+        assert_eq!(cluster.send(message).violated(), violated);
+    }
+}
+
+#[test]
 fn tombstone_collection_drops_the_value_and_keeps_the_promise() {
     for (message, violated) in [
         (read_answer(0), ""),
