@@ -534,6 +534,8 @@ rules! {
     StrongScanListsOwnRows: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
     /// A strong scan returns a local row although a voter has reported another state.
     StrongScanIgnoresDifference: Simulator, Script("a_strong_scan_returns_the_writes_that_its_replica_lacks");
+    /// A voter omits a row from an index query although its vote has replaced a write that the row does not show yet.
+    IndexQueryIgnoresReplacedVote: Script("a_strong_query_reads_only_the_unsettled_rows_that_may_enter_it");
     /// A voter does not report the rows whose accepted value may be newer than their state.
     StrongScanIgnoresUnsettled: Simulator, Script("a_strong_scan_returns_a_write_that_its_quorum_has_only_accepted");
     /// A strong clear lists its rows at level `session`.

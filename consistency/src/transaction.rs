@@ -38,6 +38,7 @@
 //! | `coordinator/replies.rs`, `coordinator/etags.rs`, `coordinator/errors.rs` | The replies to the members |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
+//! | `owners.rs` | Sending the calls on a contended row to one node |
 //! | `contention.rs` | Keeping a turn for a function's next run |
 //! | `slow_functions.rs` | Limiting the time that slow functions take from writers |
 //! | `time_unit.rs` | The unit of all timeouts |
@@ -51,6 +52,7 @@ mod completion;
 mod contention;
 mod coordinator;
 mod items;
+mod owners;
 mod priorities;
 mod process;
 mod queue;
@@ -68,7 +70,7 @@ use bytes::Bytes;
 
 use crate::clock::Hlc;
 use crate::index::UniqueIndex;
-use crate::key::{KeyspaceId, RegionId, Row};
+use crate::key::{KeyspaceId, NodeId, RegionId, Row};
 use crate::mutants::Rules;
 use crate::record::RequestId;
 use crate::request::{Command, Level, Reason, Refusal, Reply, Request};
@@ -84,8 +86,9 @@ pub use crate::register::intent::{
 };
 pub use completion::{Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
-pub use coordinator::coordinate;
+pub use coordinator::{coordinate, doubt_message};
 pub use items::{Condition, Item, ItemChange, evaluate};
+pub use owners::{Forward, Owners};
 pub(crate) use priorities::{KeptPriorities, KeptPriority};
 pub use process::{ManualMember, ManualQueue, Next, Process};
 pub use queue::{Group, Queue, Queued, Ticket};
@@ -442,6 +445,8 @@ pub struct FailedItem {
 pub struct Ended<M> {
     /// The members. The caller keeps them until the cleanup has ended.
     pub members: Vec<M>,
+    /// For each row whose turn the group has waited for, the node that wrote it last meanwhile.
+    pub winners: BTreeMap<Row, NodeId>,
     /// The work that must follow the replies.
     pub cleanup: Cleanup,
 }

@@ -341,6 +341,12 @@ fn local_problems(reply: &StatusReply) -> Vec<String> {
             reply.disk_trouble
         ));
     }
+    if reply.slow_sync_ms > 0 {
+        wrong.push(format!(
+            "{node} has a slow disk, which takes {} ms for each sync: check the disk and its load, or stop the node",
+            reply.slow_sync_ms
+        ));
+    }
     if !reply.clock_trouble.is_empty() {
         wrong.push(format!("{node}: {}", reply.clock_trouble));
     }

@@ -28,6 +28,7 @@ mod peers;
 mod recent;
 mod security;
 mod sites;
+mod slow_syncs;
 mod streams;
 mod transactions;
 pub(crate) mod verification;
@@ -386,6 +387,7 @@ pub(crate) struct Metrics {
     group_bytes: Counter,
     group_seconds: Histogram,
     recent_syncs: RecentDurations,
+    slow_syncs: Mutex<slow_syncs::SlowSyncs>,
     /// The number of times that a peer link has gone up or down.
     link_changes: Counter,
     driver_reads: Counter,
@@ -479,6 +481,7 @@ impl Metrics {
             group_bytes: Counter::default(),
             group_seconds: latency(),
             recent_syncs: RecentDurations::default(),
+            slow_syncs: Mutex::default(),
             link_changes: Counter::default(),
             driver_reads: Counter::default(),
             driver_blocking_reads: Counter::default(),
@@ -842,6 +845,7 @@ impl Observer for Metrics {
         self.group_writes.inc_by(group.writes as u64);
         self.group_bytes.inc_by(group.bytes as u64);
         self.group_seconds.observe(group.took.as_secs_f64());
+        lock(&self.slow_syncs).record(group.took);
         self.recent_syncs
             .record(group.took, operations::disk_moment());
         self.syncs.get_or_create(&[("file", "store")]).inc();

@@ -24,7 +24,7 @@
 //! | `GROUP_READ_BYTES_MAX` | It ends a group whose values a node charges to its memory budget. `node/src/grpc/tests/transactions.rs` exceeds it. |
 //! | `PAGE_ROWS_MAX`, `PINS_MAX`, `REPLACED_MAX`, `RECORD_ATTEMPTS_MAX`, `EPOCHS_MAX`, `EARLIER_RESTORES_MAX`, `DISCARDED_AT_ONCE` | They belong to the link of edge sites, which is outside the replica. |
 //! | `SMALL_ROW_BYTES` | It decides only which rows of an endpoint a full disk accepts. |
-//! | `TURNS_MAX`, `HOT_ROWS_MAX`, `HOT_BYTES_MAX`, `HOT_ROW_BYTES`, `LANES_KEPT`, `PRIORITIES_MAX`, `WASTED_TURNS_MAX` | They limit only the hints by which transactions take turns. |
+//! | `TURNS_MAX`, `HOT_ROWS_MAX`, `HOT_BYTES_MAX`, `HOT_ROW_BYTES`, `LANES_KEPT`, `PRIORITIES_MAX`, `WASTED_TURNS_MAX`, `OWNED_ROWS_MAX` | They limit only the hints by which transactions take turns. |
 //! | `TABLE_KEY_BYTES`, `ITEM_OVERHEAD` | They scale adjustable caps. A table takes the same path whether its rows or its bytes have filled it. |
 //! | `ROW_OVERHEAD` | It scales the size of an index of expiry times, which the caller chooses. |
 //! | `LATER_DOUBTS_MAX` | Beyond it, a session is told of a loss only afterward, as after a restart. |

@@ -36,6 +36,8 @@ pub struct PeerStatus {
     pub clock_disputed: bool,
     /// The measured round-trip time, or `None` until the peer has acknowledged a heartbeat.
     pub round_trip: Option<Duration>,
+    /// Whether the peer should own a row for which both nodes compete: it is nearer to its quorum, or equally near with a lower ID.
+    pub ranks_first: bool,
     /// How far this node may be behind the peer. In every shared shard, it has applied all of the peer's writes that
     /// are older than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
@@ -131,6 +133,7 @@ impl Replica {
     /// Returns the current status.
     pub fn status(&self, now: Now) -> Status {
         let monotonic = now.monotonic;
+        let distance = self.regions_round_trip(monotonic);
         let peer_status = |(node, peer): (&NodeId, &super::peer::Peer)| {
             let oldest = peer.behind.values().map(|behind| behind.known.fresh_at);
             let fresh_at = oldest.fold(peer.known.fresh_at, Ord::min);
@@ -143,6 +146,7 @@ impl Replica {
                 evicted: self.is_evicted(*node),
                 clock_disputed: peer.clock_disputed(monotonic),
                 round_trip: peer.trips.average(),
+                ranks_first: self.ranks_before_distance(distance, *node),
                 staleness: fresh_at.map(|at| monotonic.saturating_sub(at)),
                 shards_behind: peer.behind.len(),
                 link_saturated: peer.link.is_saturated(monotonic),

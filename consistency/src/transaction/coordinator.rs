@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+pub use self::errors::doubt_message;
 use self::errors::out_of_time;
 use self::plan::Plan;
 use self::reader::Reader;
@@ -100,6 +101,7 @@ pub async fn coordinate<M: Member>(
     coordinator.cleanup.is_contended = !coordinator.awaited.is_empty();
     Ended {
         members: coordinator.ended,
+        winners: coordinator.reader.steps.winners,
         cleanup: coordinator.cleanup,
     }
 }

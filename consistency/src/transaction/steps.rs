@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Host, IntentAnswer, IntentStep, TimeUnit, TransactionId};
-use crate::key::Row;
+use crate::key::{NodeId, Row};
 use crate::limits::transactions::CLAIM_UNITS;
 use crate::mutants::Mutant;
 use crate::register::intent::lock_backoff;
@@ -37,6 +37,8 @@ pub(super) struct Steps<'a, H> {
     pub(super) summary: Reply,
     /// The etags of the intents that a recovery has published.
     pub(super) recovered: BTreeMap<Row, Bytes>,
+    /// The last writer of each row that was watched for a turn.
+    pub(super) winners: BTreeMap<Row, NodeId>,
 }
 
 impl<'a, H: Host> Steps<'a, H> {
@@ -54,6 +56,7 @@ impl<'a, H: Host> Steps<'a, H> {
             unit: TimeUnit::MIN,
             summary,
             recovered: BTreeMap::new(),
+            winners: BTreeMap::new(),
         }
     }
 

@@ -60,7 +60,7 @@ impl Turn {
 impl<H: Host> Steps<'_, H> {
     /// Waits for these turns, and returns whether they have come. The limit of the wait doubles with each of the earlier `timeouts`, because
     /// the request ahead may be farther from its quorum.
-    pub(super) async fn wait_for_turns(&self, mut turns: Vec<Turn>, timeouts: u32) -> bool {
+    pub(super) async fn wait_for_turns(&mut self, mut turns: Vec<Turn>, timeouts: u32) -> bool {
         let began = self.host.now();
         if !self.watch(&mut turns).await || turns.iter().all(Turn::has_come) {
             return true;
@@ -93,7 +93,7 @@ impl<H: Host> Steps<'_, H> {
     }
 
     /// Reads the rows from the nearest replicas. Returns `false` if one cannot be read.
-    async fn watch(&self, turns: &mut [Turn]) -> bool {
+    async fn watch(&mut self, turns: &mut [Turn]) -> bool {
         let get =
             |it: &Turn| Request::new(Command::Get(it.row.clone()), Level::Eventual, self.deadline);
         let results = self.host.send(turns.iter().map(get).collect()).await;
@@ -103,6 +103,9 @@ impl<H: Host> Steps<'_, H> {
             };
             let (version, time) = Stamp::version_and_time(&etag).unwrap_or_default();
             turn.observe(version, time);
+            if let Some(stamp) = Stamp::of_chosen(&etag) {
+                self.winners.insert(turn.row.clone(), stamp.writer());
+            }
         }
         true
     }

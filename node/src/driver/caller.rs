@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use hansa_consistency::key::NodeId;
+
 tokio::task_local! {
     static CALLER: Caller;
 }
@@ -21,6 +23,16 @@ impl Caller {
     pub(crate) fn fresh() -> Caller {
         static LAST: AtomicU64 = AtomicU64::new(0);
         Caller(LAST.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// The caller that has this [number](Caller::number) on another node.
+    pub(crate) fn of_peer(peer: NodeId, number: u64) -> Caller {
+        Caller(1 << 63 | u64::from(peer.0) << 47 | number & ((1 << 47) - 1))
+    }
+
+    /// A number that identifies the caller on this node.
+    pub(crate) fn number(self) -> u64 {
+        self.0
     }
 
     /// Attributes all requests that `work` makes to this caller.

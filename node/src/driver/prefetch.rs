@@ -147,11 +147,12 @@ impl Prefetch {
         store: Arc<dyn Store>,
         mailbox: Arc<Mailbox>,
         meter: Meter,
+        warm_bytes: usize,
     ) -> io::Result<Prefetch> {
         Ok(Prefetch {
             pool: Pool::start(store, Arc::clone(&mailbox))?,
             mailbox,
-            cache: Cache::default(),
+            cache: Cache::new(warm_bytes),
             meter,
             next_ticket: Ticket::default(),
             waiting: BTreeMap::new(),
@@ -302,7 +303,7 @@ impl Prefetch {
         let removed = tickets.into_iter().filter_map(|it| self.remove(it));
         let removed = removed.collect();
         self.candidates.clear();
-        self.cache = Cache::default();
+        self.cache.clear();
         removed
     }
 

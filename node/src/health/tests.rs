@@ -64,6 +64,20 @@ fn a_saturated_link_is_a_warning_but_a_bulk_transfer_is_only_a_note() {
 }
 
 #[test]
+fn a_slow_disk_is_named_with_its_sync_time() {
+    let reply = StatusReply {
+        node: "n1".to_owned(),
+        slow_sync_ms: 650,
+        ..StatusReply::default()
+    };
+    let problems = local_problems(&reply);
+    assert!(
+        problems[0].starts_with("n1 has a slow disk, which takes 650 ms"),
+        "{problems:?}"
+    );
+}
+
+#[test]
 fn a_wrong_clock_is_not_reported_as_a_disk_problem() {
     let (url, reply) = says(0, &[1, 2]);
     let reply = reply.map(|it| StatusReply {

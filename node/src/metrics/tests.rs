@@ -101,6 +101,7 @@ pub(super) fn status() -> Status {
             votes: true,
             lost: false,
             clock_disputed: false,
+            ranks_first: false,
             evicted: false,
             round_trip: Some(Duration::from_millis(90)),
             staleness: None,

@@ -610,6 +610,21 @@ impl Peer for PeerService {
         Ok(Response::new(reply))
     }
 
+    async fn transact(
+        &self,
+        request: Request<v1::PeerTransactRequest>,
+    ) -> Result<Response<v1::PeerTransactReply>, Status> {
+        let (shown, call) = (credentials_of(&request), request.into_inner());
+        let Some(peer) = self.admit(shown, &call.cluster_id, &call.node) else {
+            return Err(refused_peer(
+                "only nodes of the same cluster may forward a transaction",
+            ));
+        };
+        Ok(Response::new(
+            self.service.transact_for_peer(peer, call).await,
+        ))
+    }
+
     async fn quiesce(
         &self,
         request: Request<v1::PeerQuiesceRequest>,

@@ -168,6 +168,10 @@ impl Service {
             hub_warnings: [hub.warnings, self.site_warnings()].concat(),
             hub_failures: hub.failures,
             disk_trouble: self.disk_trouble(&disk, answers),
+            slow_sync_ms: self
+                .metrics
+                .slow_sync_time()
+                .map_or(0, |it| it.as_millis() as u32),
             clock_trouble: clocks::clock_trouble(status.clock_off_ms, status.clock_ahead, &time),
             time_trouble: clocks::time_trouble(&time, status.peers.is_empty()),
             time_lead_ms: Some(time.lead_ms),

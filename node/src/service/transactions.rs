@@ -18,11 +18,13 @@
 //! 3. `transactions/admission.rs` and `transactions/capacity.rs`: the first two limits.
 //! 4. `transactions/host.rs`: the protocol's access to the node, and recovery.
 //! 5. `transactions/member.rs`: encrypted rows, errors of the function, and the reply.
-//! 6. `transactions/purge.rs`: waiting for transactions before a keyspace is purged.
+//! 6. `transactions/forwarding.rs`: running a transaction on another node.
+//! 7. `transactions/purge.rs`: waiting for transactions before a keyspace is purged.
 
 mod admission;
 mod atomic;
 mod capacity;
+mod forwarding;
 mod host;
 mod items;
 mod member;
@@ -35,8 +37,8 @@ use std::time::Duration;
 use hansa_consistency::key::{ClusterId, KeyspaceId};
 use hansa_consistency::request::{Command, Reason};
 use hansa_consistency::transaction::{
-    self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
-    Verdict,
+    self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Owners, Queue,
+    Queued, Verdict,
 };
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -65,6 +67,7 @@ pub(super) struct TransactionState {
     admission: Admission,
     queue: Queue<NodeMember>,
     kept_claims: KeptClaims,
+    owners: Mutex<Owners>,
     /// The moving average of the time that the cleanups of committed transactions take.
     cleanup_time: Mutex<Duration>,
     capacity: Capacity,
@@ -153,6 +156,9 @@ impl Service {
             let ended = GroupMemory::new(service.budget(), caller)
                 .scope(transaction::coordinate(&host, group, &mut ids))
                 .await;
+            for (row, winner) in ended.winners.iter().filter(|it| *it.1 != service.node) {
+                lock(&state.owners).note_owner(row, *winner, host.now());
+            }
             service.start_waiting_groups();
             let (is_measured, replied) = (ended.cleanup.follows_commit(), Instant::now());
             if let Err(refusal) = ended.cleanup.run(&host).await {

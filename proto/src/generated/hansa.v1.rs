@@ -4571,6 +4571,9 @@ pub struct StatusReply {
     /// The same description for each link on which only bulk data waits. That is not a problem.
     #[prost(string, repeated, tag = "81")]
     pub link_notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The mean time of the latest syncs in milliseconds if the disk is slow, and otherwise 0.
+    #[prost(uint32, tag = "82")]
+    pub slow_sync_ms: u32,
 }
 /// A keyspace that lost its only voting replica.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8374,6 +8377,45 @@ pub mod cluster_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A forwarded transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerTransactRequest {
+    /// The caller's cluster ID. It and `node` identify the caller, as in PeerHello.
+    #[prost(string, tag = "1")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// The version of the cluster configuration under which the transaction was authorized.
+    #[prost(uint64, tag = "3")]
+    pub configuration_version: u64,
+    /// A number that identifies the user or the client connection on the calling node.
+    #[prost(uint64, tag = "4")]
+    pub caller: u64,
+    /// The position of the item for which nodes compete.
+    #[prost(uint32, optional, tag = "5")]
+    pub hot_item: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "6")]
+    pub transaction: ::core::option::Option<TransactRequest>,
+}
+/// The result of a forwarded transaction.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeerTransactReply {
+    /// The node that should get the next transaction on `hot_item`, or empty if no other node has used that row recently.
+    #[prost(string, tag = "3")]
+    pub owner: ::prost::alloc::string::String,
+    #[prost(oneof = "peer_transact_reply::Outcome", tags = "1, 2")]
+    pub outcome: ::core::option::Option<peer_transact_reply::Outcome>,
+}
+/// Nested message and enum types in `PeerTransactReply`.
+pub mod peer_transact_reply {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "1")]
+        Committed(super::TransactReply),
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+    }
+}
 /// Selects one page of an index on the receiving node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerVerifyIndexRequest {
@@ -10365,6 +10407,28 @@ pub mod peer_client {
             req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "VerifyIndex"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs a transaction that another node has authorized, because nodes compete for its rows or that node's disk is slow.
+        pub async fn transact(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PeerTransactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerTransactReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/hansa.v1.Peer/Transact");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("hansa.v1.Peer", "Transact"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -10430,6 +10494,16 @@ pub mod peer_server {
             request: tonic::Request<super::PeerVerifyIndexRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PeerVerifyIndexReply>,
+            tonic::Status,
+        > {
+            Err(tonic::Status::unimplemented("Not yet implemented"))
+        }
+        /// Runs a transaction that another node has authorized, because nodes compete for its rows or that node's disk is slow.
+        async fn transact(
+            &self,
+            request: tonic::Request<super::PeerTransactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PeerTransactReply>,
             tonic::Status,
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
@@ -10715,6 +10789,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = VerifyIndexSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/hansa.v1.Peer/Transact" => {
+                    #[allow(non_camel_case_types)]
+                    struct TransactSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::PeerTransactRequest>
+                    for TransactSvc<T> {
+                        type Response = super::PeerTransactReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PeerTransactRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::transact(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TransactSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

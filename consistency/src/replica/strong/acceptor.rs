@@ -449,13 +449,12 @@ impl Replica {
     ) {
         self.write_accepted(step, row, ballot, value);
         self.maintenance.note_accepted(row, value);
-        self.note_intents(step.now.monotonic, row, value);
-        if value.state.is_some() {
-            self.strong
-                .unsettled
-                .accepted(row, ballot, step.now.monotonic);
-        } else {
-            self.strong.unsettled.remove(row);
+        let (now, had_intents) = (step.now.monotonic, self.strong.intents.has_row(row));
+        self.note_intents(now, row, value);
+        match value.state {
+            None => self.strong.unsettled.remove(row),
+            Some(_) if had_intents => self.strong.unsettled.accepted(row, ballot, now),
+            Some(_) => self.strong.unsettled.voted(row, ballot, now),
         }
         #[cfg(feature = "mutants")]
         if self.rules.broken(Mutant::MergeAtAccept) {

@@ -1,7 +1,7 @@
 //! Defers the step that finishes a committed transaction on a contended row. Only speed depends on this file.
 //!
-//! The intent no longer blocks anything, and the next transaction is preparing the row in another region. A ballot for the finish would
-//! compete with that prepare, and make it take three round trips. The finish therefore joins this node's next batch for the row.
+//! The intent no longer blocks anything, and the next transaction is about to prepare the row. A ballot for the finish would make that
+//! prepare take three round trips in another region, and two on this node. The finish therefore joins this node's next batch for the row.
 
 use crate::key::Row;
 use crate::replica::pending::JobId;
@@ -22,7 +22,12 @@ impl Replica {
         else {
             return false;
         };
-        let Some(until) = self.strong.intents.finish_by_if_contended(row, *id) else {
+        let is_proposed = self.open_batch(row).is_some();
+        let Some(until) = self
+            .strong
+            .intents
+            .finish_by_if_contended(row, *id, is_proposed)
+        else {
             return false;
         };
         if step.now.monotonic >= until

@@ -89,13 +89,14 @@ impl Replica {
         routes
     }
 
-    /// Selects enough reachable voters of a region for its majority, counting this node. Prefers the nearest voters, but
-    /// puts those with recent delegation timeouts last.
+    /// Selects enough reachable voters of a region for its majority, counting this node. Prefers the voters that respond soonest,
+    /// but puts those with recent delegation timeouts last.
     fn nearest(&self, now: Duration, voters: &Voters, region: RegionId) -> Vec<NodeId> {
         let answers = |node: &NodeId| {
             let peer = self.peers.get(node)?;
             let answers = peer.is_voting(now) && peer.avoided_until <= now;
-            answers.then(|| (peer.missed, peer.round_trip(), *node))
+            let latency = peer.round_trip() + peer.link.current(now, Class::Urgent);
+            answers.then_some((peer.missed, latency, *node))
         };
         let nodes = voters.regions().get(&region).into_iter().flatten();
         let mut near: Vec<(u8, Duration, NodeId)> = nodes.filter_map(answers).collect();

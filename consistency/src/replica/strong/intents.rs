@@ -156,11 +156,23 @@ impl HeldIntents {
         Vec::new()
     }
 
-    /// The latest time at which an intent's finish can start, if other requests wait for its row and its attempt has not been reported.
-    pub(super) fn finish_by_if_contended(&self, row: &Row, id: TransactionId) -> Option<Duration> {
-        let held = self.rows.get(row)?.iter().find(|it| it.id == id)?;
+    /// The latest time at which an intent's finish can start, if other requests use its row or wait for it, and its attempt has not been
+    /// reported. `is_proposed` is whether this node is proposing the row.
+    pub(super) fn finish_by_if_contended(
+        &self,
+        row: &Row,
+        id: TransactionId,
+        is_proposed: bool,
+    ) -> Option<Duration> {
+        let intents = self.rows.get(row)?;
+        let held = intents.iter().find(|it| it.id == id)?;
+        let is_followed = is_proposed || intents.last().is_some_and(|it| it.id != id);
         let finish_by = held.since + held.wait(0).saturating_sub(held.unit.times(FINISH_UNITS));
-        (held.is_contended && held.is_first_wait).then_some(finish_by)
+        ((held.is_contended || is_followed) && held.is_first_wait).then_some(finish_by)
+    }
+
+    pub(super) fn has_row(&self, row: &Row) -> bool {
+        self.rows.contains_key(row)
     }
 
     /// The rows in a range that have intents.

@@ -15,6 +15,7 @@
 //! stored state for each row, rebuilds it.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ use crate::replica::{Replica, Timer};
 /// The rows whose accepted value is not known to be chosen.
 #[derive(Clone, Debug)]
 pub(crate) struct Unsettled {
-    rows: BTreeMap<Row, (Ballot, Duration)>,
+    rows: BTreeMap<Row, UnsettledVote>,
     /// The key at which the scan of the slots continues, while it runs.
     scan: Option<Bytes>,
     /// Whether rows may be missing that the scan has passed. Only strong scans need them, so the first one repeats the scan.
@@ -55,6 +56,25 @@ pub(crate) struct Unsettled {
     /// The row at which the next search for due rows starts.
     cursor: Row,
     pace: Pace,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct UnsettledVote {
+    ballot: Ballot,
+    since: Duration,
+    /// Until the row shows this ballot, the vote may have replaced a write that neither it nor the row contains.
+    replaced: Ballot,
+}
+
+impl UnsettledVote {
+    /// A vote whose predecessors are unknown.
+    fn new(ballot: Ballot, since: Duration) -> UnsettledVote {
+        UnsettledVote {
+            ballot,
+            since,
+            replaced: ballot,
+        }
+    }
 }
 
 /// Limits the number of recovery reads in progress.
@@ -102,6 +122,9 @@ impl Unsettled {
 
     pub(super) fn distrust(&mut self) {
         self.has_gaps = true;
+        self.rows
+            .values_mut()
+            .for_each(|it| it.replaced = it.ballot);
     }
 
     pub(super) fn rows_in(&self, range: &KeyRange) -> impl Iterator<Item = &Row> {
@@ -109,7 +132,7 @@ impl Unsettled {
     }
 
     /// Iterates once over all rows, starting at the cursor.
-    fn after_cursor(&self) -> impl Iterator<Item = (&Row, &(Ballot, Duration))> {
+    fn after_cursor(&self) -> impl Iterator<Item = (&Row, &UnsettledVote)> {
         let before = self.rows.range(..&self.cursor);
         self.rows.range(&self.cursor..).chain(before)
     }
@@ -120,18 +143,35 @@ impl Unsettled {
         self.cursor = next.unwrap_or(Row::FIRST);
     }
 
-    /// Marks a row as unsettled after a value was accepted.
+    /// Marks a row as unsettled, without knowing the votes that its vote has replaced.
     pub(crate) fn accepted(&mut self, row: &Row, ballot: Ballot, now: Duration) {
-        self.rows.insert(row.clone(), (ballot, now));
+        self.rows
+            .insert(row.clone(), UnsettledVote::new(ballot, now));
+    }
+
+    /// Marks a row as unsettled after a new vote has replaced this acceptor's previous vote, which had no intents.
+    pub(super) fn voted(&mut self, row: &Row, ballot: Ballot, since: Duration) {
+        let mut vote = UnsettledVote::new(ballot, since);
+        let is_complete = self.is_complete(row.shard());
+        let entry = self.rows.entry(row.clone());
+        if is_complete {
+            vote.replaced = match &entry {
+                Entry::Occupied(earlier) => earlier.get().ballot,
+                Entry::Vacant(_) => Ballot::ZERO,
+            };
+        }
+        entry.insert_entry(vote);
+    }
+
+    /// Whether a row that shows the ballot `chosen` and its vote together contain every write that this acceptor has voted for, or a
+    /// chosen successor of it.
+    pub(super) fn has_lost_no_write(&self, row: &Row, chosen: Ballot) -> bool {
+        self.rows.get(row).is_none_or(|it| it.replaced <= chosen)
     }
 
     /// Marks a row as settled, if the chosen ballot is at least the accepted one.
     pub(crate) fn chosen(&mut self, row: &Row, chosen: Ballot) {
-        if self
-            .rows
-            .get(row)
-            .is_some_and(|(ballot, _)| *ballot <= chosen)
-        {
+        if self.rows.get(row).is_some_and(|it| it.ballot <= chosen) {
             self.rows.remove(row);
         }
     }
@@ -211,7 +251,9 @@ impl Replica {
     pub(crate) fn audit_unsettled(&self, stored: &StoredRows, audit: &mut SummaryAudit) {
         const NAME: &str = "unsettled rows";
         let listed = &self.strong.unsettled.rows;
-        for (row, (ballot, _)) in listed.iter().filter(|it| self.tracks_slots(it.0.shard())) {
+        for (row, UnsettledVote { ballot, .. }) in
+            listed.iter().filter(|it| self.tracks_slots(it.0.shard()))
+        {
             let accepted = stored.accepted.get(row).map(|it| it.ballot);
             audit.compare(NAME, row, Some(*ballot), accepted);
         }
@@ -268,7 +310,7 @@ impl Replica {
                 }
                 _ => {
                     let known = self.strong.unsettled.rows.entry(row);
-                    known.or_insert((accepted.ballot, step.now.monotonic));
+                    known.or_insert(UnsettledVote::new(accepted.ballot, step.now.monotonic));
                 }
             }
         }
@@ -303,13 +345,13 @@ impl Replica {
             .unsettled
             .after_cursor()
             .take(window)
-            .filter(|(row, (ballot, since))| {
+            .filter(|(row, UnsettledVote { ballot, since, .. })| {
                 // The proposer's log entry may be waiting for a busy link.
                 let queued = || self.bulk_extension(ballot.origin.node, *since);
                 let due_at = *since + patience;
                 now >= due_at && now >= due_at + queued() && may_recover(row.shard())
             })
-            .map(|(row, (ballot, since))| (*since, row, *ballot))
+            .map(|(row, UnsettledVote { ballot, since, .. })| (*since, row, *ballot))
             .collect();
         // The oldest rows go first, so that rows whose reads keep failing do not starve the others.
         let most = self.batches.recovered_rows;
@@ -378,7 +420,7 @@ impl Replica {
         value: &StrongValue,
     ) -> bool {
         let requester = self.jobs.get(&job).map(|it| it.requester);
-        let is_older = |(accepted, _): &(Ballot, Duration)| *accepted < ballot;
+        let is_older = |it: &UnsettledVote| it.ballot < ballot;
         value.state.is_none()
             && self.strong.unsettled.rows.get(row).is_some_and(is_older)
             && requester == Some(Requester::Recovery)

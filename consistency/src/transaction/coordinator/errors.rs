@@ -118,14 +118,18 @@ impl Call {
         } else if has_doubts || (is_retry && refusal.reason == Reason::Contended) {
             refusal.applied = Applied::Maybe;
             if refusal.reason != Reason::UnknownOutcome {
-                refusal.message = format!(
-                    "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {}",
-                    refusal.message
-                );
+                refusal.message = doubt_message(&refusal.message);
             }
         }
         refusal
     }
+}
+
+/// The error message of a call that has stopped for this `cause`, and may have committed.
+pub fn doubt_message(cause: &str) -> String {
+    format!(
+        "the transaction may have committed; retry with the same request ID, or read its rows to check. This call stopped because: {cause}"
+    )
 }
 
 /// The error of a step that cannot commit the transaction, even if the step has taken effect.

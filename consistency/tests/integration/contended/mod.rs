@@ -10,9 +10,10 @@
 //!
 //! `overload.rs` tests contention between slow nodes. `sale.rs` tests transactions that write the same rows, and
 //! `slow_link.rs` tests them with long round trips. `rereads.rs` tests them with etag conditions. `unsettled.rs` tests
-//! the recovery of many writes on slow nodes.
+//! the recovery of many writes on slow nodes, and `owners.rs` the choice of the node that runs a transaction.
 
 mod overload;
+mod owners;
 mod rereads;
 mod sale;
 mod slow_link;

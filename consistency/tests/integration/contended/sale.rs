@@ -470,3 +470,18 @@ fn buyers_with_different_quorums_form_groups_of_their_own() {
     assert!(sale.failures.is_empty(), "{:?}", sale.failures);
     assert!(rates.iter().sum::<f64>() >= 20.0, "{rates:?}");
 }
+
+/// This is the rate of an owner, to which the other nodes forward their checkouts.
+#[test]
+fn one_node_commits_a_group_of_checkouts_in_each_round_trip() {
+    for (buyers, products, least) in [(30, 3, 130.0), (30, 1, 150.0), (6, 3, 25.0)] {
+        let mut sale = Sale::new(buyers, products, PLENTY);
+        sale.buyers.iter_mut().for_each(|it| it.node = NodeId(0));
+        let [rate, ..] = sale.measure(Duration::from_secs(10));
+        assert_eq!(
+            (sale.failures.len(), sale.cluster.processes.recoveries),
+            (0, 0)
+        );
+        assert!(rate >= least, "{rate}");
+    }
+}

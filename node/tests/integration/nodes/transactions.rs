@@ -162,3 +162,64 @@ async fn transactions_stay_whole_when_their_coordinator_crashes() {
     .await;
     cluster.stop_all().await;
 }
+
+/// Sells units of one product until it is sold out. Returns the number of sales, and how many of them another node has run.
+async fn sell(cluster: &Cluster, node: usize, session: u64) -> (u64, u64) {
+    let (mut kv, messages) = (cluster.client(node).await.kv, Messages::new().unwrap());
+    let request = |item: Value| -> v1::TransactRequest {
+        let request = json!({"items": [item], "options": {"deadline_ms": 30_000}});
+        messages.read("TransactRequest", request).unwrap()
+    };
+    let read = request(json!({"keyspace": "other", "key": "clock", "read": true}));
+    let mut header = kv
+        .transact(read)
+        .await
+        .unwrap()
+        .into_inner()
+        .header
+        .unwrap();
+    let (here, mut counts) = (header.receipt.unwrap().served_by, (0, 0));
+    for seq in 1.. {
+        let mut sale =
+            request(json!({"keyspace": "other", "key": "key", "at_least": 1, "add": -1}));
+        sale.options.as_mut().unwrap().request_id = Some(v1::RequestId {
+            session,
+            seq,
+            issued_hlc: header.server_hlc,
+            ..v1::RequestId::default()
+        });
+        match kv.transact(sale).await {
+            Ok(reply) => header = reply.into_inner().header.unwrap(),
+            Err(status) => {
+                assert!(
+                    status.message().starts_with("the condition was not met"),
+                    "{status}"
+                );
+                break;
+            }
+        }
+        let receipt = header.receipt.unwrap();
+        assert_eq!(receipt.served_by, here);
+        counts = (
+            counts.0 + 1,
+            counts.1 + u64::from(!receipt.forwarded_to.is_empty()),
+        );
+    }
+    counts
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_on_a_contended_row_run_on_one_node_and_sell_each_unit_once() {
+    const STOCK: u64 = 400;
+    let mut cluster = start().await;
+    transact(&cluster, 0, &["other"], json!({"add": STOCK}))
+        .await
+        .unwrap();
+    let buyers = (1..=9).map(|it| sell(&cluster, it as usize % 3, it));
+    let counts = futures_util::future::join_all(buyers).await;
+    assert_eq!(counts.iter().map(|it| it.0).sum::<u64>(), STOCK);
+    assert!(counts.iter().any(|it| it.1 > 0), "{counts:?}");
+    let left = transact(&cluster, 2, &["other"], json!({"read": true})).await;
+    assert_eq!(left.unwrap(), [0]);
+    cluster.stop_all().await;
+}

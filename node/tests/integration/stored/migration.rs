@@ -205,6 +205,13 @@ impl Peer for OldPeer {
         Err(Status::unimplemented(""))
     }
 
+    async fn transact(
+        &self,
+        _: Request<v1::PeerTransactRequest>,
+    ) -> Result<Response<v1::PeerTransactReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn quiesce(
         &self,
         _: Request<v1::PeerQuiesceRequest>,

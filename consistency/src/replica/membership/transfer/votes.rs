@@ -54,6 +54,10 @@ impl Replica {
                     return Ok(None);
                 };
                 self.store_accepted(step, row, *ballot, &value);
+                if value.state.is_some() {
+                    // The vote may have replaced other votes at its sender.
+                    self.strong.note_unsettled(row, *ballot, step.now.monotonic);
+                }
                 if let Ok(Some(known)) = self.record(step, row) {
                     self.strong.note_chosen(row, known.chosen);
                     if known.chosen == *ballot {

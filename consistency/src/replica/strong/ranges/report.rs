@@ -4,13 +4,16 @@
 //! known in memory (`recovery.rs`, `intents.rs`), except after a restart. Until the background scan has passed a shard, the voter reads the
 //! range's slots itself, or abstains if they are too many.
 //!
-//! In an index, any unfinished write can move its row into the range. The report therefore names all unsettled rows that the index covers.
+//! In an index, any unfinished write can move its row into the range. The report omits an unsettled row only if the query selects
+//! neither its accepted value nor a value of its intents. That is not enough if the vote has replaced one that the row does not show yet,
+//! because that vote may be the last chosen one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use crate::index::IndexQuery;
 use crate::key::{KeyRange, NodeId, Order, Row, ShardId, key_prefix};
 use crate::layout;
 use crate::message::Message;
@@ -26,6 +29,8 @@ use crate::replica::Replica;
 use crate::replica::dead_runs::{RunFinder, RunKind};
 use crate::replica::listing::{ListedRow, Listing};
 use crate::replica::step::{Step, damaged};
+use crate::transaction::Intent;
+use crate::value::State;
 use crate::version::Ballot;
 
 /// The slots that one report may still read.
@@ -258,10 +263,53 @@ impl Replica {
                 }
             }
         }
+        if let RangeQuery::Index(query) = query {
+            rows.retain(|row| self.may_enter(step, query, row, &mut budget));
+        }
         let bytes: usize = rows.iter().map(|it| it.as_bytes().len()).sum();
         Ok((bytes <= self.batches.reported_bytes)
             .then_some(rows)
             .ok_or(RangeObstacle::Busy))
+    }
+
+    /// Whether an unsettled row may enter the result of an index query. That holds for all rows beyond the budget, and for damaged ones.
+    fn may_enter(
+        &self,
+        step: &Step<'_>,
+        query: &IndexQuery,
+        row: &Row,
+        budget: &mut SlotBudget,
+    ) -> bool {
+        let unsettled = &self.strong.unsettled;
+        let Some(index) = self.indexes.get(query.index) else {
+            return true;
+        };
+        if budget.records == 0 || budget.bytes == 0 || !unsettled.is_complete(row.shard()) {
+            return true;
+        }
+        let key = layout::slot(row, layout::ACCEPTED);
+        let (Ok(Some(stored)), Ok(record)) = (step.get(Family::Slot, &key), self.record(step, row))
+        else {
+            return true;
+        };
+        let size = record.as_ref().map_or(0, |it| it.state.size());
+        budget.records -= 1;
+        budget.bytes = budget.bytes.saturating_sub(stored.len() + size);
+        let Ok(Accepted { value, .. }) = Accepted::from_slot_record(&stored) else {
+            return true;
+        };
+        let chosen = record.as_ref().map_or(Ballot::ZERO, |it| it.chosen);
+        let written = value.intents().iter().flat_map(Intent::states);
+        let own = record.iter().map(|it| &it.state);
+        let mut states = own.chain(&value.state).chain(written.map(|it| it.1));
+        let is_selected = |state: &State| {
+            let key = state.bytes().and_then(|it| index.index.key_of(row, it));
+            // A merge of siblings can give a value that neither state has.
+            state.stamp().is_none() || key.is_some_and(|it| it.matched == query.selection.matched)
+        };
+        let keeps_all = unsettled.has_lost_no_write(row, chosen)
+            || self.rules.broken(Mutant::IndexQueryIgnoresReplacedVote);
+        !keeps_all || states.any(is_selected)
     }
 
     /// The storage keys of all rows in a shard that a query may select. They exclude the internal rows.
