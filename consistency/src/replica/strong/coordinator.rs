@@ -753,7 +753,10 @@ impl Replica {
             Some(batch) => match &batch.phase {
                 BatchPhase::Delegate(_, route) => self.delegation_ends(now, route),
                 BatchPhase::Paused => return false,
-                _ => self.timeout_ends(batch.timeout, &[row.shard()]),
+                BatchPhase::Combine(owner) => {
+                    self.owner_round_ends(now, batch.timeout, row, *owner)
+                }
+                _ => self.timeout_ends(now, batch.timeout, &[row.shard()]),
             },
             None => return false,
         };

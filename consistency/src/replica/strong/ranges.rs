@@ -480,7 +480,7 @@ impl Replica {
         let Some(round) = self.strong.ranges.rounds.get(&id) else {
             return;
         };
-        let ends = self.timeout_ends(round.timeout, &round.query.shards());
+        let ends = self.timeout_ends(step.now.monotonic, round.timeout, &round.query.shards());
         if ends <= step.now.monotonic {
             return self.restart_range(step, id);
         }

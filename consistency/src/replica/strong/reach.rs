@@ -97,9 +97,48 @@ impl Timeout {
 
 impl Replica {
     /// When a round with the voters of these shards times out, given the lags that their links have reported so far.
-    pub(super) fn timeout_ends(&self, timeout: Timeout, shards: &[ShardId]) -> Duration {
-        let held = shards.iter().filter_map(|it| self.shards.get(it));
-        timeout.ends + self.extension(timeout.since, held.flat_map(|it| it.voters().nodes()))
+    pub(super) fn timeout_ends(
+        &self,
+        now: Duration,
+        timeout: Timeout,
+        shards: &[ShardId],
+    ) -> Duration {
+        let extensions = shards
+            .iter()
+            .map(|it| self.quorum_extension(now, timeout.since, *it));
+        timeout.ends + extensions.max().unwrap_or_default()
+    }
+
+    /// When a batch that was forwarded to a row's owner times out. The owner's own round can be as delayed as a round of this node.
+    pub(super) fn owner_round_ends(
+        &self,
+        now: Duration,
+        timeout: Timeout,
+        row: &Row,
+        owner: NodeId,
+    ) -> Duration {
+        let there = timeout.ends + self.extension(timeout.since, [owner].into_iter());
+        there.max(self.timeout_ends(now, timeout, &[row.shard()]))
+    }
+
+    /// The time that busy links add to a round with a shard's least delayed quorum. A lagging voter that no quorum needs adds nothing.
+    fn quorum_extension(&self, now: Duration, since: Duration, shard: ShardId) -> Duration {
+        let Some(voters) = self.shards.get(&shard).map(|it| it.voters()) else {
+            return Duration::ZERO;
+        };
+        let up = voters
+            .nodes()
+            .filter(|it| self.is_voter_up(now, shard, *it));
+        let delays =
+            BTreeMap::from_iter(up.map(|it| (it, self.extension(since, [it].into_iter()))));
+        let suffices =
+            |limit: &&Duration| voters.reached(|it| delays.get(&it).is_some_and(|it| it <= *limit));
+        delays
+            .values()
+            .filter(suffices)
+            .min()
+            .copied()
+            .unwrap_or_default()
     }
 
     /// The most time that a busy link to one of these nodes adds to a round that began at `since`.

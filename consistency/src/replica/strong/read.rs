@@ -360,7 +360,7 @@ impl Replica {
         let Some(read) = self.strong.reads.get(&round) else {
             return;
         };
-        match self.timeout_ends(read.timeout, &[read.row.shard()]) {
+        match self.timeout_ends(step.now.monotonic, read.timeout, &[read.row.shard()]) {
             ends if ends > step.now.monotonic => self.move_read_timer(round, read.timeout, ends),
             _ => self.restart_read(step, round),
         }

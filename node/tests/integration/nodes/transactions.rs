@@ -208,7 +208,7 @@ async fn sell(cluster: &Cluster, node: usize, session: u64) -> (u64, u64) {
     counts
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_on_a_contended_row_run_on_one_node_and_sell_each_unit_once() {
     const STOCK: u64 = 400;
     let mut cluster = start().await;
