@@ -482,7 +482,7 @@ pub(crate) const DELEGATE_BYTES_MAX: usize = 256 << 10;
 /// the saving is less than the message's other fields.
 pub(crate) const LEAST_OMITTED_BYTES: usize = 512;
 
-/// The size from which a vote refers to its row instead of storing a chosen value again (`replica/strong/in_row.rs`), in bytes. For a smaller
+/// The size from which a vote refers to its row instead of storing a chosen value again (`replica/votes_in_rows.rs`), in bytes. For a smaller
 /// value, the saving is not worth another write. Never raise it: a change of a smaller row does not look for a reference.
 pub(crate) const LEAST_REFERENCED_BYTES: usize = 256;
 

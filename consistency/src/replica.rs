@@ -57,6 +57,7 @@
 //! | `replies.rs` | Answers and errors that all consistency levels share |
 //! | `stored.rs` | Helpers that read records, pages and log entries |
 //! | `rows.rs` | Reading and merging rows |
+//! | `votes_in_rows.rs` | Votes that refer to their row for a chosen value |
 //! | `indexes.rs` | Writing rows together with their index entries |
 //! | `barriers.rs` | Ending the writes under a keyspace's earlier rules |
 //! | `listing.rs` | The stored rows of a page of an index query or a strong scan |
@@ -101,6 +102,7 @@ mod tally;
 #[cfg(test)]
 mod tests;
 mod trips;
+mod votes_in_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,6 +141,7 @@ use shard::Shard;
 pub use status::{PeerStatus, Status, digest};
 pub(crate) use step::damaged;
 use step::{Step, StepBuffers};
+pub use strong::transaction_owners::{Forward, Owners};
 
 /// The settings with which a replica is opened.
 #[derive(Clone, Debug)]

@@ -38,7 +38,7 @@
 //! | `coordinator/replies.rs`, `coordinator/etags.rs`, `coordinator/errors.rs` | The replies to the members |
 //! | `completion.rs` | Steps 3 and 4, and recovery |
 //! | `turns.rs` | Waiting for rows that other requests use |
-//! | `owners.rs` | Sending the calls on a contended row to one node |
+//! | `replica/strong/transaction_owners.rs` | Sending the calls on a contended row to one node |
 //! | `contention.rs` | Keeping a turn for a function's next run |
 //! | `slow_functions.rs` | Limiting the time that slow functions take from writers |
 //! | `time_unit.rs` | The unit of all timeouts |
@@ -52,7 +52,6 @@ mod completion;
 mod contention;
 mod coordinator;
 mod items;
-mod owners;
 mod priorities;
 mod process;
 mod queue;
@@ -88,7 +87,6 @@ pub use completion::{Cleanup, Recovered, recover};
 pub use contention::KeptClaims;
 pub use coordinator::{coordinate, doubt_message};
 pub use items::{Condition, Item, ItemChange, evaluate};
-pub use owners::{Forward, Owners};
 pub(crate) use priorities::{KeptPriorities, KeptPriority};
 pub use process::{ManualMember, ManualQueue, Next, Process};
 pub use queue::{Group, Queue, Queued, Ticket};
@@ -284,7 +282,7 @@ impl Call {
 
     /// The ID under which the transaction is recorded. A transaction that cannot write is simply run again by a retry, which then also
     /// gets the values.
-    fn recorded_id(&self) -> Option<RequestId> {
+    pub(crate) fn recorded_id(&self) -> Option<RequestId> {
         self.request_id.filter(|_| self.may_write())
     }
 }
@@ -440,13 +438,22 @@ pub struct FailedItem {
     pub current: Option<Observed>,
 }
 
+/// The turns that a group has lost.
+#[derive(Debug, Default)]
+pub struct LostTurns {
+    /// The rows that the group has waited for.
+    pub rows: BTreeSet<Row>,
+    /// The nodes that wrote them meanwhile.
+    pub winners: BTreeSet<NodeId>,
+}
+
 /// The end of a group, whose members have their replies.
 #[derive(Debug)]
 pub struct Ended<M> {
     /// The members. The caller keeps them until the cleanup has ended.
     pub members: Vec<M>,
-    /// For each row whose turn the group has waited for, the node that wrote it last meanwhile.
-    pub winners: BTreeMap<Row, NodeId>,
+    /// The rows that the group has waited for, and the nodes that went first.
+    pub lost_turns: LostTurns,
     /// The work that must follow the replies.
     pub cleanup: Cleanup,
 }

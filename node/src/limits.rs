@@ -693,9 +693,6 @@ pub(crate) const FORWARDED_TRANSACTION_BYTES_MAX: usize = 16 << 10;
 /// The time from which a sync is slow.
 pub(crate) const SLOW_SYNC: Duration = Duration::from_millis(250);
 
-/// The slow syncs in a row after which other nodes run this node's transactions.
-pub(crate) const SLOW_SYNCS_TO_FORWARD: u32 = 2;
-
 /// The slow syncs in a row after which `hansa check` warns.
 pub(crate) const SLOW_SYNCS_TO_WARN: u32 = 8;
 

@@ -77,8 +77,8 @@ pub(crate) const INTENT_SEARCH_MS: u64 = 100;
 /// Milliseconds by which the pause of a request can grow while it keeps meeting locks. A released row is thus noticed soon.
 pub(crate) const LOCK_BACKOFF_MS_MAX: u64 = 100;
 
-/// The units of time that a node waits for a transaction that it has forwarded. They cover the trip, the owner's current group and its next one.
-pub(crate) const FORWARD_UNITS: u32 = 6;
+/// The units of time that a node waits for a transaction that it has forwarded. The owner may still have to take turns with other nodes.
+pub(crate) const FORWARD_UNITS: u32 = 12;
 
 /// The contended rows whose owner, or whose latest caller, a node remembers. Further rows take turns.
 pub(crate) const OWNED_ROWS_MAX: usize = 256;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The bytes `0x81 0x00` are not a valid ballot, so [`Accepted::from_slot_record`] rejects a reference instead of returning an empty value.
-//! `replica/strong/in_row.rs` decides when a vote becomes a reference.
+//! `replica/votes_in_rows.rs` decides when a vote becomes a reference.
 
 use std::sync::Arc;
 

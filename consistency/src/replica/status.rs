@@ -36,8 +36,8 @@ pub struct PeerStatus {
     pub clock_disputed: bool,
     /// The measured round-trip time, or `None` until the peer has acknowledged a heartbeat.
     pub round_trip: Option<Duration>,
-    /// Whether the peer should own a row for which both nodes compete: it is nearer to its quorum, or equally near with a lower ID.
-    pub ranks_first: bool,
+    /// The peer's round trip to its nearest majority of regions, as it has last reported it.
+    pub quorum_round_trip: Option<Duration>,
     /// How far this node may be behind the peer. In every shared shard, it has applied all of the peer's writes that
     /// are older than this. `None` if no bound is known.
     pub staleness: Option<Duration>,
@@ -66,6 +66,8 @@ pub struct Status {
     pub writable: bool,
     /// Whether a quorum of every shard is reachable from here.
     pub strong_available: bool,
+    /// The round trip to the nearest majority of regions, if one is reachable.
+    pub quorum_round_trip: Option<Duration>,
     /// A counter that increases as the node writes. Peers remember it to detect a disk that was emptied or rolled back.
     pub store_sequence: u64,
     /// The latest value of the hybrid logical clock.
@@ -133,7 +135,6 @@ impl Replica {
     /// Returns the current status.
     pub fn status(&self, now: Now) -> Status {
         let monotonic = now.monotonic;
-        let distance = self.regions_round_trip(monotonic);
         let peer_status = |(node, peer): (&NodeId, &super::peer::Peer)| {
             let oldest = peer.behind.values().map(|behind| behind.known.fresh_at);
             let fresh_at = oldest.fold(peer.known.fresh_at, Ord::min);
@@ -146,7 +147,7 @@ impl Replica {
                 evicted: self.is_evicted(*node),
                 clock_disputed: peer.clock_disputed(monotonic),
                 round_trip: peer.trips.average(),
-                ranks_first: self.ranks_before_distance(distance, *node),
+                quorum_round_trip: peer.quorum,
                 staleness: fresh_at.map(|at| monotonic.saturating_sub(at)),
                 shards_behind: peer.behind.len(),
                 link_saturated: peer.link.is_saturated(monotonic),
@@ -158,6 +159,7 @@ impl Replica {
             node: self.me.node,
             region: self.me.region,
             start: self.me.start,
+            quorum_round_trip: self.regions_round_trip(monotonic),
             standing: self.membership.standing().clone(),
             writable: !self.is_lost() && !self.is_far_ahead() && !self.is_removed(),
             strong_available: !self.is_removed()

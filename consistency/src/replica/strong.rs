@@ -72,9 +72,9 @@
 //! 9. `late_batches.rs`: forwarded batches that arrive after a tombstone collection.
 //! 10. `recovery.rs`: completing the writes of crashed coordinators.
 //! 11. `reach.rs`: quorum reachability, timeouts and early errors.
-//! 12. `stored.rs` and `in_row.rs`: the stored records of accepted values and their request IDs.
+//! 12. `stored.rs`: the stored records of accepted values and their request IDs.
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
-//! 14. `intents.rs`, `claims.rs`, `links.rs` and `deferred.rs`: the locks of transactions.
+//! 14. `intents.rs`, `claims.rs`, `links.rs` and `deferred.rs`: the locks of transactions. `transaction_owners.rs` chooses their node.
 //! 15. `ranges.rs`: strong scans and index queries.
 //! 16. `regional.rs`: keyspaces in which each region has its own quorums.
 //! 17. `barrier.rs`: the writes that are in progress when a unique index is created.
@@ -89,7 +89,6 @@ pub(super) mod coordinator;
 mod deferred;
 pub(super) mod delegation;
 pub(super) mod dependencies;
-mod in_row;
 mod intents;
 mod late_batches;
 mod link_share;
@@ -105,7 +104,8 @@ pub(super) mod recovery;
 mod regional;
 mod regional_conflicts;
 pub(super) mod reserved_ballots;
-mod stored;
+pub(super) mod stored;
+pub(super) mod transaction_owners;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

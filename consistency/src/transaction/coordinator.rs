@@ -34,8 +34,8 @@ use super::slow_functions::ROUNDS_TO_TURN;
 use super::steps::Steps;
 use super::turns::Turn;
 use super::{
-    AttemptIds, Call, Cleanup, Committed, Ended, Failed, Host, IntentAnswer, Member, Priority,
-    TransactionId,
+    AttemptIds, Call, Cleanup, Committed, Ended, Failed, Host, IntentAnswer, LostTurns, Member,
+    Priority, TransactionId,
 };
 use crate::clock::Hlc;
 use crate::key::Row;
@@ -101,7 +101,10 @@ pub async fn coordinate<M: Member>(
     coordinator.cleanup.is_contended = !coordinator.awaited.is_empty();
     Ended {
         members: coordinator.ended,
-        winners: coordinator.reader.steps.winners,
+        lost_turns: LostTurns {
+            rows: coordinator.awaited,
+            winners: coordinator.reader.steps.winners,
+        },
         cleanup: coordinator.cleanup,
     }
 }

@@ -1,6 +1,6 @@
 //! Sends the requests of a coordinator or a recovery in *rounds* of concurrent requests, and combines their receipts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,8 +37,8 @@ pub(super) struct Steps<'a, H> {
     pub(super) summary: Reply,
     /// The etags of the intents that a recovery has published.
     pub(super) recovered: BTreeMap<Row, Bytes>,
-    /// The last writer of each row that was watched for a turn.
-    pub(super) winners: BTreeMap<Row, NodeId>,
+    /// The writers of the rows that were watched for a turn.
+    pub(super) winners: BTreeSet<NodeId>,
 }
 
 impl<'a, H: Host> Steps<'a, H> {
@@ -56,7 +56,7 @@ impl<'a, H: Host> Steps<'a, H> {
             unit: TimeUnit::MIN,
             summary,
             recovered: BTreeMap::new(),
-            winners: BTreeMap::new(),
+            winners: BTreeSet::new(),
         }
     }
 

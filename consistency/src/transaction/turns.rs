@@ -104,7 +104,7 @@ impl<H: Host> Steps<'_, H> {
             let (version, time) = Stamp::version_and_time(&etag).unwrap_or_default();
             turn.observe(version, time);
             if let Some(stamp) = Stamp::of_chosen(&etag) {
-                self.winners.insert(turn.row.clone(), stamp.writer());
+                self.winners.insert(stamp.writer());
             }
         }
         true

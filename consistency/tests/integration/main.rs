@@ -19,6 +19,7 @@ mod canaries;
 mod caps;
 mod conflicts;
 mod contended;
+mod costs;
 mod deleted_rows;
 mod differences;
 mod digests;

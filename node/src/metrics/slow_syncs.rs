@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Metrics;
-use crate::limits::{SLOW_SYNC, SLOW_SYNCS_TO_FORWARD, SLOW_SYNCS_TO_WARN};
+use crate::limits::{SLOW_SYNC, SLOW_SYNCS_TO_WARN};
 use crate::lock::lock;
 
 /// The latest syncs, if all of them were slow.
@@ -23,9 +23,9 @@ impl SlowSyncs {
 }
 
 impl Metrics {
-    /// Whether another node should run this node's transactions.
+    /// Whether the latest sync was slow.
     pub(crate) fn syncs_are_slow(&self) -> bool {
-        lock(&self.slow_syncs).count >= SLOW_SYNCS_TO_FORWARD
+        lock(&self.slow_syncs).count > 0
     }
 
     /// The mean time of a sync, if the disk has been slow for long enough to report it.

@@ -35,10 +35,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hansa_consistency::key::{ClusterId, KeyspaceId};
+use hansa_consistency::replica::Owners;
 use hansa_consistency::request::{Command, Reason};
 use hansa_consistency::transaction::{
-    self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Owners, Queue,
-    Queued, Verdict,
+    self, AttemptIds, Call, Committed, Group, Host as _, KeptClaims, Observed, Queue, Queued,
+    Verdict,
 };
 use hansa_proto::v1;
 use tokio::time::{Instant, timeout_at};
@@ -156,8 +157,9 @@ impl Service {
             let ended = GroupMemory::new(service.budget(), caller)
                 .scope(transaction::coordinate(&host, group, &mut ids))
                 .await;
-            for (row, winner) in ended.winners.iter().filter(|it| *it.1 != service.node) {
-                lock(&state.owners).note_owner(row, *winner, host.now());
+            if !ended.lost_turns.rows.is_empty() {
+                let status = service.driver.status();
+                lock(&state.owners).note_lost_turns(&ended.lost_turns, &status, host.now());
             }
             service.start_waiting_groups();
             let (is_measured, replied) = (ended.cleanup.follows_commit(), Instant::now());

@@ -261,7 +261,7 @@ impl Replica {
     }
 
     /// Like [`Replica::load_slot_if`], without the restart promise.
-    pub(super) fn load_stored_slot(
+    pub(crate) fn load_stored_slot(
         &self,
         step: &Step<'_>,
         row: &Row,

@@ -164,14 +164,10 @@ impl Replica {
     /// Whether an owner ranks before this node: it is nearer to its quorum, or equally near with a lower ID. All nodes see
     /// nearly the same order, so two owners never yield to each other for long.
     pub(crate) fn ranks_before(&self, now: Duration, owner: NodeId) -> bool {
-        self.ranks_before_distance(self.regions_round_trip(now), owner)
-    }
-
-    /// Like [`Replica::ranks_before`], given this node's round trip to a quorum.
-    pub(crate) fn ranks_before_distance(&self, own: Option<Duration>, owner: NodeId) -> bool {
         let near = |quorum: Duration| distance(quorum).as_millis() / OWNER_RANK_MS;
         let theirs = self.peers.get(&owner).and_then(|peer| peer.quorum);
         let theirs = theirs.map(|quorum| (near(quorum), owner));
+        let own = self.regions_round_trip(now);
         let own = own.map(|quorum| (near(quorum), self.me.node));
         theirs.is_some_and(|theirs| own.is_none_or(|own| theirs < own))
     }

@@ -231,7 +231,7 @@ fn read_pages(
     table.map_err(|error| damaged_slot(row, &error))
 }
 
-pub(super) fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
+pub(crate) fn damaged_slot(row: &Row, error: &DecodeError) -> Damaged {
     Damaged {
         key: layout::slot(row, layout::ACCEPTED),
         ..damaged(Family::Slot, error)

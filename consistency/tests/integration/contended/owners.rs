@@ -5,8 +5,8 @@ use std::time::Duration;
 use hansa_consistency::clock::Hlc;
 use hansa_consistency::key::{NodeId, Row};
 use hansa_consistency::record::RequestId;
-use hansa_consistency::replica::Status;
-use hansa_consistency::transaction::{Call, KeptClaims, Owners, Target};
+use hansa_consistency::replica::{Owners, Status};
+use hansa_consistency::transaction::{Call, KeptClaims, LostTurns, Target};
 
 use crate::support::cluster::Cluster;
 use crate::support::one_row::{NODES, row};
@@ -40,8 +40,28 @@ fn at(node: NodeId, row: Row) -> (Status, Call) {
     (status, call)
 }
 
+fn lose_turns(owners: &mut Owners, winners: &[NodeId], status: &Status, now: Duration) {
+    let lost = LostTurns {
+        rows: [row()].into(),
+        winners: winners.iter().copied().collect(),
+    };
+    owners.note_lost_turns(&lost, status, now);
+}
+
 #[test]
-fn owners_get_calls_only_from_nodes_that_rank_after_them_and_only_for_a_second() {
+fn owners_are_the_best_of_all_winners_until_a_reply_ends_the_hint() {
+    let ((status, call), mut owners) = (at(NODES[2], row()), Owners::default());
+    for winners in [&NODES[..2], &NODES[1..]] {
+        lose_turns(&mut owners, winners, &status, NOW);
+        let chosen = owners.choose(&call, &status, false, NOW);
+        assert_eq!(chosen.map(|it| it.to), Some(NODES[0]));
+    }
+    owners.note_reply(&row(), None, NOW);
+    assert_eq!(owners.choose(&call, &status, false, NOW), None);
+}
+
+#[test]
+fn owners_get_calls_only_from_nodes_that_rank_after_them_and_only_for_three_seconds() {
     for (node, winner, expected) in [
         (2, 0, true),
         (2, 1, true),
@@ -51,11 +71,14 @@ fn owners_get_calls_only_from_nodes_that_rank_after_them_and_only_for_a_second()
     ] {
         let ((status, call), mut owners) = (at(NODES[node], row()), Owners::default());
         assert_eq!(owners.choose(&call, &status, false, NOW), None);
-        owners.note_owner(&row(), NODES[winner], NOW);
+        lose_turns(&mut owners, &[NODES[winner]], &status, NOW);
         let chosen = |now| owners.choose(&call, &status, false, now).map(|it| it.to);
-        assert_eq!(chosen(after(900)), expected.then_some(NODES[winner]));
-        assert_eq!(chosen(after(1000)), None);
-        assert!(!owners.is_idle(after(900)) && owners.is_idle(after(1000)));
+        assert_eq!(chosen(after(2900)), expected.then_some(NODES[winner]));
+        assert_eq!(chosen(after(3000)), None);
+        assert_eq!(
+            [2900, 3000].map(|it| owners.is_idle(after(it))),
+            [!expected, true]
+        );
     }
 }
 
@@ -70,7 +93,7 @@ fn owners_get_no_call_that_must_stay_or_cannot_be_repeated() {
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let ((status, mut call), mut owners) = (at(NODES[1], row()), Owners::default());
-        owners.note_owner(&row(), NODES[0], NOW);
+        lose_turns(&mut owners, &NODES[..1], &status, NOW);
         change(&mut call);
         assert_eq!(owners.choose(&call, &status, false, NOW), None, "{number}");
     }
@@ -84,8 +107,8 @@ fn owners_of_a_node_with_a_slow_disk_are_its_nearest_peers_that_have_not_failed(
         assert_eq!(chosen(&owners, NOW), Some(expected));
         owners.note_failure(expected, NOW);
     }
-    assert_eq!(chosen(&owners, after(4999)), None);
-    assert_eq!(chosen(&owners, after(5000)), Some(NODES[1]));
+    assert_eq!(chosen(&owners, after(1999)), None);
+    assert_eq!(chosen(&owners, after(2000)), Some(NODES[1]));
 }
 
 #[test]
@@ -94,15 +117,16 @@ fn owners_keep_a_row_only_while_several_nodes_use_it() {
     let (me, other) = (NODES[1], NODES[2]);
     let forwarded =
         |owners: &mut Owners, ms| owners.note_forwarded_call(&row(), other, &status, after(ms));
-    assert_eq!([0, 100].map(|it| forwarded(&mut owners, it)), [None, None]);
-    owners.note_local_call(&call, me, after(200));
     assert_eq!(
-        [300, 400].map(|it| forwarded(&mut owners, it)),
+        [0, 900, 1000, 3000].map(|it| forwarded(&mut owners, it)),
+        [Some(me), Some(me), None, None]
+    );
+    owners.note_local_call(&call, me);
+    assert_eq!(
+        [3100, 4100].map(|it| forwarded(&mut owners, it)),
         [Some(me), None]
     );
-    owners.note_local_call(&call, me, after(500));
-    assert_eq!(forwarded(&mut owners, 1000), None);
     // An owner that has lost a turn itself names the better owner.
-    owners.note_owner(&row(), NODES[0], after(1000));
-    assert_eq!(forwarded(&mut owners, 1100), Some(NODES[0]));
+    lose_turns(&mut owners, &NODES[..1], &status, after(4100));
+    assert_eq!(forwarded(&mut owners, 4200), Some(NODES[0]));
 }

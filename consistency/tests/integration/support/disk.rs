@@ -24,6 +24,8 @@ pub(crate) struct Disk {
     damaged: BTreeSet<Key>,
     /// The total size of the values that were written.
     pub(crate) written_bytes: usize,
+    /// The number of writes and deletions of records other than metadata.
+    pub(crate) written_records: usize,
     /// The number of records that scans have visited.
     pub(crate) scanned: Cell<usize>,
 }
@@ -33,6 +35,7 @@ impl Disk {
     pub(crate) fn write(&mut self, writes: Vec<Write>) {
         for write in writes {
             self.written_bytes += write.value.as_ref().map_or(0, Bytes::len);
+            self.written_records += usize::from(write.family != Family::Meta);
             self.damaged.remove(&(write.family, write.key.clone()));
             self.pending.insert((write.family, write.key), write.value);
         }

@@ -193,7 +193,7 @@ mod tests {
             staleness: None,
             shards_behind: 0,
             link_saturated: false,
-            ranks_first: false,
+            quorum_round_trip: None,
             link_rejects_writes: false,
             sends_bulk: false,
         };

@@ -2,19 +2,22 @@
 //!
 //! The first node authorizes and audits the call. The owner runs it under the same cluster configuration, and never forwards it again.
 //!
-//! [`Owners`]: hansa_consistency::transaction::Owners
+//! [`Owners`]: hansa_consistency::replica::Owners
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use hansa_consistency::key::NodeId;
+use hansa_consistency::key::{KeyspaceId, NodeId};
+use hansa_consistency::replica::Forward;
 use hansa_consistency::request::{Applied, Reason};
-use hansa_consistency::transaction::{Call, Forward};
+use hansa_consistency::transaction::{Call, doubt_message};
 use hansa_proto::v1;
 use hansa_proto::v1::peer_client::PeerClient;
 use hansa_proto::v1::peer_transact_reply::Outcome;
 use tokio::time::timeout;
+use tonic::Code;
 
-use super::check_residency;
+use super::items::ParsedTransaction;
 use crate::driver::Caller;
 use crate::failure::Failure;
 use crate::limits::{FORWARDED_TRANSACTION_BYTES_MAX, MESSAGE_BYTES_MAX};
@@ -22,56 +25,139 @@ use crate::lock::lock;
 use crate::service::Service;
 use crate::settings::Names;
 
-/// The result of forwarding a call.
-pub(super) enum Forwarded {
+/// The errors of an owner that has only waited too long for the rows.
+const WAITED: [Reason; 2] = [Reason::Contended, Reason::DeadlineExceeded];
+
+/// The result of running a call on one node.
+enum Forwarded {
     Answered(Result<v1::TransactReply, Failure>),
-    /// This node must run the call. The value says whether the owner may still commit it.
+    /// Another node must run the call. The value says whether the owner may still commit it.
     Failed(Applied),
 }
 
+/// Whether another node may run a call, as far as its keyspaces and its size go.
+pub(super) fn may_leave(names: &Names, parsed: &ParsedTransaction) -> bool {
+    // The values of encrypted rows are still plain here.
+    let is_free = |id: KeyspaceId| {
+        !names.topology().is_regional(id)
+            && names.keys_of(id).is_none()
+            && names.keyspace_names(id).is_some_and(|it| !it.restricted)
+    };
+    let (call, has_peers) = (&parsed.call, names.members().nth(1).is_some());
+    has_peers
+        && call.request_id.is_some()
+        && call.may_write()
+        && parsed.bytes <= FORWARDED_TRANSACTION_BYTES_MAX
+        && call
+            .targets
+            .iter()
+            .all(|it| is_free(it.row.shard().keyspace))
+}
+
 impl Service {
-    /// Whether [`Service::choose_owner`] has anything to do.
-    pub(super) fn may_forward(&self) -> bool {
-        let is_idle = lock(&self.transactions.owners).is_idle(self.driver.monotonic());
-        !is_idle || self.metrics.syncs_are_slow()
+    /// Runs a call that [may leave](may_leave) this node. `parsed` is the content of `request`.
+    pub(super) async fn run_here_or_elsewhere(
+        self: &Arc<Service>,
+        names: &Names,
+        mut parsed: ParsedTransaction,
+        mut request: v1::TransactRequest,
+    ) -> Result<v1::TransactReply, Failure> {
+        let (mut is_in_doubt, mut may_move) = (false, true);
+        let result = loop {
+            let is_disk_slow = self.metrics.syncs_are_slow();
+            let forward = self.choose_owner(names, &mut parsed.call, is_disk_slow);
+            let applied = if let Some(forward) = forward {
+                match self
+                    .forward_transaction(names, &parsed.call, forward, request.clone())
+                    .await
+                {
+                    Forwarded::Answered(result) => break result,
+                    Forwarded::Failed(applied) => applied,
+                }
+            } else {
+                // A call leaves once if the disk becomes slow while the call waits for its next attempt.
+                let watches_disk = std::mem::take(&mut may_move) && !is_disk_slow;
+                match self
+                    .run_until_disk_is_slow(parsed.clone(), watches_disk)
+                    .await
+                {
+                    Forwarded::Answered(result) => break result,
+                    Forwarded::Failed(applied) => applied,
+                }
+            };
+            if applied != Applied::No {
+                (is_in_doubt, parsed.call.may_be_retry) = (true, true);
+                let id = request
+                    .options
+                    .as_mut()
+                    .and_then(|it| it.request_id.as_mut());
+                if let Some(id) = id.filter(|it| it.attempt == 0) {
+                    (id.attempt, id.first_node) = (1, names.node_name(self.node).to_owned());
+                }
+            }
+        };
+        result.map_err(|mut failure| {
+            // Only the failure of an item is recorded, and so stops the earlier attempt.
+            let is_recorded = is_item_failure(failure.reason, failure.failed_items());
+            if is_in_doubt && !is_recorded && failure.applied == Applied::No {
+                (failure.applied, failure.message) =
+                    (Applied::Maybe, doubt_message(&failure.message));
+            }
+            failure
+        })
     }
 
-    /// Decides whether another node runs a call whose keys and values have this size.
-    pub(super) fn choose_owner(
-        &self,
-        names: &Names,
-        call: &mut Call,
-        bytes: usize,
-    ) -> Option<Forward> {
-        let (now, is_disk_slow) = (self.driver.monotonic(), self.metrics.syncs_are_slow());
+    async fn run_until_disk_is_slow(
+        self: &Arc<Service>,
+        parsed: ParsedTransaction,
+        watches_disk: bool,
+    ) -> Forwarded {
+        let (metrics, has_left) = (Arc::clone(&self.metrics), Arc::new(AtomicBool::new(false)));
+        let leaves = Arc::clone(&has_left);
+        let result = self.run_items(parsed, Vec::new(), move || {
+            if watches_disk && metrics.syncs_are_slow() {
+                leaves.store(true, Ordering::Relaxed);
+                return Err(not_here());
+            }
+            Ok(())
+        });
+        match result.await {
+            Err(failure) if has_left.load(Ordering::Relaxed) => Forwarded::Failed(failure.applied),
+            result => Forwarded::Answered(result),
+        }
+    }
+
+    /// Decides whether another node runs a call now.
+    fn choose_owner(&self, names: &Names, call: &mut Call, is_disk_slow: bool) -> Option<Forward> {
+        let (now, mut owners) = (self.driver.monotonic(), lock(&self.transactions.owners));
+        if owners.is_idle(now) && !is_disk_slow {
+            return None;
+        }
         let status = self.driver.status();
         call.describe(names.topology());
         call.measure_link(&status);
-        let keyspaces = Vec::from_iter(call.keyspaces.keys().copied());
-        // The values of encrypted rows are still plain here.
-        let must_stay = |id| names.topology().is_regional(id) || names.keys_of(id).is_some();
-        let may_leave = bytes <= FORWARDED_TRANSACTION_BYTES_MAX
-            && !keyspaces.iter().copied().any(must_stay)
-            && matches!(check_residency(names, &keyspaces), Ok(false));
-        let mut owners = lock(&self.transactions.owners);
         let forward = owners.choose(call, &status, is_disk_slow, now);
-        let forward = forward.filter(|_| may_leave);
         if forward.is_none() {
-            owners.note_local_call(call, self.node, now);
+            owners.note_local_call(call, self.node);
         }
         forward
     }
 
     /// Sends a call to its owner.
-    pub(super) async fn forward_transaction(
+    async fn forward_transaction(
         &self,
         names: &Names,
         call: &Call,
         forward: Forward,
         mut transaction: v1::TransactRequest,
     ) -> Forwarded {
+        let owners = &self.transactions.owners;
+        let fail = |applied| {
+            lock(owners).note_failure(forward.to, self.driver.monotonic());
+            Forwarded::Failed(applied)
+        };
         let Some(channel) = self.neighbours().get(forward.to) else {
-            return Forwarded::Failed(Applied::No);
+            return fail(Applied::No);
         };
         // The owner ends its attempts in time for its reply to arrive.
         let deadline_ms = (forward.patience * 7 / 8).as_millis().max(1) as u32;
@@ -85,26 +171,38 @@ impl Service {
             transaction: Some(transaction),
         };
         let mut client = PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let reply = timeout(forward.patience, client.transact(request)).await;
-        let reply = reply
-            .ok()
-            .and_then(Result::ok)
-            .map(tonic::Response::into_inner);
-        let reply = reply.unwrap_or_default();
-        let forwarded = match reply.outcome {
-            Some(Outcome::Committed(it)) => {
-                Forwarded::Answered(Ok(self.as_forwarded(names, forward.to, it)))
-            }
-            Some(Outcome::Error(error)) => of_error(error),
-            None => Forwarded::Failed(Applied::Maybe),
+        let reply = match timeout(forward.patience, client.transact(request)).await {
+            Ok(Ok(reply)) => reply.into_inner(),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => return fail(Applied::No),
+            Ok(Err(_)) | Err(_) => return fail(Applied::Maybe),
         };
-        let (now, mut owners) = (self.driver.monotonic(), lock(&self.transactions.owners));
-        if matches!(forwarded, Forwarded::Failed(_)) {
-            owners.note_failure(forward.to, now);
-        } else if let Some((at, owner)) = forward.hot_target.zip(names.node(&reply.owner)) {
-            owners.note_owner(&call.targets[at].row, owner, now);
+        let result = match reply.outcome {
+            Some(Outcome::Committed(it)) => Ok(self.as_forwarded(names, forward.to, it)),
+            Some(Outcome::Error(error)) => {
+                let applied = match error.applied() {
+                    v1::Applied::No => Applied::No,
+                    _ => Applied::Maybe,
+                };
+                let is_final = is_item_failure(&error.reason, &error.failed_items);
+                match Reason::from_name(&error.reason) {
+                    Some(reason)
+                        if is_final || (!forward.may_return && WAITED.contains(&reason)) =>
+                    {
+                        let mut failure = Failure::rejected(reason, error.message);
+                        (failure.applied, failure.session_token) =
+                            (applied, error.session_token[..].into());
+                        Err(failure.with_failed_items(error.failed_items))
+                    }
+                    _ => return fail(applied),
+                }
+            }
+            None => return fail(Applied::Maybe),
+        };
+        if let Some(at) = forward.hot_target {
+            let (owner, now) = (names.node(&reply.owner), self.driver.monotonic());
+            lock(owners).note_reply(&call.targets[at].row, owner, now);
         }
-        forwarded
+        Forwarded::Answered(result)
     }
 
     /// Turns an owner's reply into that of this node.
@@ -137,8 +235,7 @@ impl Service {
                 || self.is_drained()
                 || self.metrics.syncs_are_slow()
             {
-                let message = "this node does not run the transactions of other nodes now";
-                return Err(Failure::rejected(Reason::NotHere, message));
+                return Err(not_here());
             }
             let transaction = request.transaction.unwrap_or_default();
             let parsed = self.parse_transaction(&names, transaction, None)?;
@@ -150,7 +247,15 @@ impl Service {
                 let mut owners = lock(&self.transactions.owners);
                 owner = owners.note_forwarded_call(&hot.row, from, &status, now);
             }
-            self.run_items(parsed, Vec::new()).await
+            let metrics = Arc::clone(&self.metrics);
+            let may_continue = move || {
+                if metrics.syncs_are_slow() {
+                    Err(not_here())
+                } else {
+                    Ok(())
+                }
+            };
+            self.run_items(parsed, Vec::new(), may_continue).await
         };
         let outcome = match Caller::of_peer(from, request.caller).scope(served).await {
             Ok(reply) => Outcome::Committed(reply),
@@ -163,17 +268,14 @@ impl Service {
     }
 }
 
-/// Only the failure of an item is final. After any other error, the call may still succeed on this node.
-fn of_error(error: v1::Error) -> Forwarded {
-    if error.applied() != v1::Applied::No {
-        return Forwarded::Failed(Applied::Maybe);
-    }
-    let reason = Reason::from_name(&error.reason).filter(|it| *it != Reason::Contended);
-    let Some(reason) = reason.filter(|_| !error.failed_items.is_empty()) else {
-        return Forwarded::Failed(Applied::No);
-    };
-    let mut failure =
-        Failure::rejected(reason, error.message).with_failed_items(error.failed_items);
-    failure.session_token = error.session_token[..].into();
-    Forwarded::Answered(Err(failure))
+fn not_here() -> Failure {
+    Failure::rejected(
+        Reason::NotHere,
+        "this node does not run the transaction now; try another node",
+    )
+}
+
+/// Whether an error says that a condition or a change of an item has failed. No other node would get another result.
+fn is_item_failure(reason: &str, items: &[v1::FailedItem]) -> bool {
+    !items.is_empty() && reason != Reason::Contended.name()
 }

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use hansa_consistency::key::Row;
 use hansa_consistency::register::fence::fence_of;
-use hansa_consistency::request::{Applied, Level, Reason};
+use hansa_consistency::request::Level;
 use hansa_consistency::topology::ValueType;
 use hansa_consistency::transaction::{
     Call, Committed, Condition, FunctionRun, Item, ItemChange, Observed, TRANSACTION_BYTES_MAX,
-    TRANSACTION_ITEMS_MAX, Verdict, Written, doubt_message, evaluate,
+    TRANSACTION_ITEMS_MAX, Verdict, Written, evaluate,
 };
 use hansa_proto::v1;
 use hansa_proto::v1::batch_row::Content;
 use hansa_proto::v1::transact_item::{Change, Expect};
 
-use super::forwarding::Forwarded;
+use super::forwarding::may_leave;
 use crate::access::fields::Fields;
 use crate::failure::Failure;
 use crate::limits::BATCH_REPLY_BYTES_MAX;
@@ -31,11 +31,12 @@ use crate::wire;
 const HEX_ETAG_BYTES_MIN: usize = 32;
 
 /// A valid request.
+#[derive(Clone)]
 pub(super) struct ParsedTransaction {
     items: Arc<[Item]>,
     pub(super) call: Call,
     /// The size of the keys and values.
-    bytes: usize,
+    pub(super) bytes: usize,
 }
 
 impl Service {
@@ -48,30 +49,11 @@ impl Service {
         within: TransportTimeout,
     ) -> Result<v1::TransactReply, Failure> {
         let projected = projection.map_or_else(Vec::new, |it| it.projected_reads(&request.items));
-        let kept = (projected.is_empty() && self.may_forward()).then(|| request.clone());
-        let mut parsed = self.parse_transaction(names, request, within)?;
-        let mut is_in_doubt = false;
-        if let Some(request) = kept
-            && let Some(forward) = self.choose_owner(names, &mut parsed.call, parsed.bytes)
-        {
-            let forwarded = self.forward_transaction(names, &parsed.call, forward, request);
-            match forwarded.await {
-                Forwarded::Answered(result) => return result,
-                Forwarded::Failed(applied) => is_in_doubt = applied != Applied::No,
-            }
+        let parsed = self.parse_transaction(names, request.clone(), within)?;
+        match projected.is_empty() && may_leave(names, &parsed) {
+            true => self.run_here_or_elsewhere(names, parsed, request).await,
+            false => self.run_items(parsed, projected, || Ok(())).await,
         }
-        parsed.call.may_be_retry |= is_in_doubt;
-        let result = self.run_items(parsed, projected).await;
-        result.map_err(|mut failure| {
-            // Only a failure of an item is recorded, and so stops the owner's attempt.
-            let is_recorded =
-                !failure.failed_items().is_empty() && !failure.has_reason(Reason::Contended);
-            if is_in_doubt && !is_recorded && failure.applied == Applied::No {
-                (failure.applied, failure.message) =
-                    (Applied::Maybe, doubt_message(&failure.message));
-            }
-            failure
-        })
     }
 
     pub(super) fn parse_transaction(
@@ -114,14 +96,17 @@ impl Service {
         Ok(ParsedTransaction { items, call, bytes })
     }
 
-    /// Runs a transaction on this node. `projected` has the positions of the values that the reply limits to some members.
+    /// Runs a transaction on this node. `projected` has the positions of the values that the reply limits to some members. An error of
+    /// `may_continue` ends the call before its next attempt.
     pub(super) async fn run_items(
         self: &Arc<Service>,
         ParsedTransaction { items, call, bytes }: ParsedTransaction,
         projected: Vec<usize>,
+        may_continue: impl Fn() -> Result<(), Failure> + Send + 'static,
     ) -> Result<v1::TransactReply, Failure> {
         let evaluated = Arc::clone(&items);
         let committed = self.run_transaction(call, bytes, move |values| {
+            may_continue()?;
             let verdict = evaluate(&evaluated, values);
             if matches!(verdict, Verdict::Commit(_)) {
                 check_returnable(&evaluated, values, &projected)?;

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use super::stored::damaged_slot;
+use super::strong::stored::damaged_slot;
 use crate::capability::Capability;
 use crate::codec::Encode;
 use crate::key::Row;
@@ -161,7 +161,7 @@ impl Replica {
     }
 
     /// Checks a reference after a restart. The operator of a shard's only voter may have given up damaged rows.
-    pub(super) fn check_reference(&mut self, step: &mut Step<'_>, row: &Row) {
+    pub(crate) fn check_reference(&mut self, step: &mut Step<'_>, row: &Row) {
         if self.votes_alone(row)
             && let Ok(record) = self.record(step, row)
         {
