@@ -57,6 +57,7 @@
 //! | `replies.rs` | Answers and errors that all consistency levels share |
 //! | `stored.rs` | Helpers that read records, pages and log entries |
 //! | `rows.rs` | Reading and merging rows |
+//! | `stored_votes.rs` | The stored form of votes and their request IDs |
 //! | `votes_in_rows.rs` | Votes that refer to their row for a chosen value |
 //! | `indexes.rs` | Writing rows together with their index entries |
 //! | `barriers.rs` | Ending the writes under a keyspace's earlier rules |
@@ -96,6 +97,7 @@ mod shared_values;
 mod status;
 mod step;
 mod stored;
+mod stored_votes;
 mod strong;
 mod summaries;
 mod tally;

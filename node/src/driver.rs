@@ -232,8 +232,6 @@ pub(crate) type NextStart = Box<dyn FnMut() -> io::Result<u64> + Send>;
 
 /// The arguments of [`spawn`].
 pub(crate) struct DriverParts {
-    /// The size of the cache of rows and votes.
-    pub(crate) warm_bytes: usize,
     /// A replica that was just opened on `store` and has not yet received `Event::Started`.
     pub(crate) replica: Replica,
     /// The replica's configuration, used to reopen the replica after a full disk.
@@ -303,12 +301,7 @@ fn start_with(mut parts: DriverParts, rules: DiskRules, meter: Meter) -> io::Res
         status: status_seen,
         condition: condition_seen,
     };
-    let prefetch = Prefetch::start(
-        Arc::clone(&parts.store),
-        Arc::clone(&mailbox),
-        meter,
-        parts.warm_bytes,
-    )?;
+    let prefetch = Prefetch::start(Arc::clone(&parts.store), Arc::clone(&mailbox), meter)?;
     let pipeline = Pipeline::start(&shared, parts.sequence, parts.replica.store_sequence())?;
     let driver_loop = DriverLoop::new(
         turns::ReplicaOrigin {

@@ -410,14 +410,9 @@ pub(crate) const GROUP_EVENTS_MAX: usize = 4096;
 /// The approximate size limit of one group's writes, in bytes. The step that crosses the limit is still included.
 pub(crate) const GROUP_BYTES_MAX: usize = 4 << 20;
 
-/// The size of the cache of recently read or written rows, in bytes, which a node has in addition to the setting `cache`.
-pub(crate) const WARM_ROWS_BYTES_MIN: usize = 8 << 20;
-
-/// The part of `cache` that only the storage engine uses, in bytes. It gives the write buffers their full size.
-pub(crate) const ENGINE_CACHE_BYTES_MIN: u64 = 256 << 20;
-
-/// The most bytes that the cache of rows takes from `cache`.
-pub(crate) const WARM_SHARE_BYTES_MAX: u64 = 256 << 20;
+/// The approximate size of the cache of recently read or written rows, in bytes. It holds some tens of thousands of 100-byte rows,
+/// which covers the hot rows of most workloads.
+pub(crate) const WARM_ROWS_BYTES_MAX: usize = 8 << 20;
 
 /// The most concurrent prefetch reads, each on its own thread. A prefetch loads the records that an event needs before its step, so that
 /// the driver does not wait for the disk. At 2 ms per read, that allows 32,000 reads a second.

@@ -467,7 +467,6 @@ async fn serve_store(
     let awaited = configuration::awaited(settings, &names.get(), &*store);
     let outboxes = Outboxes::new(names, me, Arc::clone(&metrics));
     let driver = driver::spawn(DriverParts {
-        warm_bytes: settings.storage.warm_bytes(),
         replica: node.replica,
         config: node.config,
         opened,
@@ -901,7 +900,7 @@ async fn inspect_disk(
         ..Retention::default()
     };
     let (options, verification) = (storage.options(), storage.verification);
-    tracing::info!(cache_bytes = storage.cache_bytes, "opening the store");
+    tracing::info!(cache_bytes = options.cache_bytes, "opening the store");
     let provider = settings.keys.clone();
     let stop = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&stop);

@@ -72,7 +72,7 @@
 //! 9. `late_batches.rs`: forwarded batches that arrive after a tombstone collection.
 //! 10. `recovery.rs`: completing the writes of crashed coordinators.
 //! 11. `reach.rs`: quorum reachability, timeouts and early errors.
-//! 12. `stored.rs`: the stored records of accepted values and their request IDs.
+//! 12. `../stored_votes.rs`: the stored records of accepted values and their request IDs.
 //! 13. `dependencies.rs`: the writes that each message waits for, and the restart promise.
 //! 14. `intents.rs`, `claims.rs`, `links.rs` and `deferred.rs`: the locks of transactions. `transaction_owners.rs` chooses their node.
 //! 15. `ranges.rs`: strong scans and index queries.
@@ -104,7 +104,6 @@ pub(super) mod recovery;
 mod regional;
 mod regional_conflicts;
 pub(super) mod reserved_ballots;
-pub(super) mod stored;
 pub(super) mod transaction_owners;
 
 use std::collections::BTreeMap;
@@ -142,7 +141,7 @@ pub(super) struct StrongState {
     settling: barrier::Settling,
     /// Tracks the writes that must be durable before each Paxos message may be sent.
     dependencies: dependencies::Dependencies,
-    tables: stored::StoredTables,
+    pub(super) tables: super::stored_votes::StoredTables,
     /// Promises that were sent without being stored. Only mutants, the deliberate bugs that tests enable, make such promises.
     #[cfg(feature = "mutants")]
     unwritten: BTreeMap<Row, Ballot>,

@@ -16,7 +16,7 @@
 //! | `index progress`, `index markers` | The stored records, and the markers | `indexes.rs` |
 //! | `history` | The stored marks of each log | `logs/history.rs` |
 //! | `waiting requests` | The conditions of the requests | `sessions/waiters.rs` |
-//! | `request ID tables` | The entries of the cached tables | `strong/stored.rs` |
+//! | `request ID tables` | The entries of the cached tables | `stored_votes.rs` |
 //! | `unsettled rows` | The stored slots and rows | `strong/recovery.rs` |
 //! | `intents` | The stored slots | `strong/intents.rs` |
 //! | `conflict log` | The stored conflicts | `maintenance/conflicts.rs` |

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 
-use super::strong::stored::damaged_slot;
+use super::stored_votes::damaged_slot;
 use crate::capability::Capability;
 use crate::codec::Encode;
 use crate::key::Row;

@@ -147,12 +147,11 @@ impl Prefetch {
         store: Arc<dyn Store>,
         mailbox: Arc<Mailbox>,
         meter: Meter,
-        warm_bytes: usize,
     ) -> io::Result<Prefetch> {
         Ok(Prefetch {
             pool: Pool::start(store, Arc::clone(&mailbox))?,
             mailbox,
-            cache: Cache::new(warm_bytes),
+            cache: Cache::default(),
             meter,
             next_ticket: Ticket::default(),
             waiting: BTreeMap::new(),
@@ -303,7 +302,7 @@ impl Prefetch {
         let removed = tickets.into_iter().filter_map(|it| self.remove(it));
         let removed = removed.collect();
         self.candidates.clear();
-        self.cache.clear();
+        self.cache = Cache::default();
         removed
     }
 

@@ -353,7 +353,6 @@ impl Fixture {
         let overlay = Overlay::new(&*self.store, &nothing);
         let replica = Replica::open(self.config.clone(), opened, 1, now(), &overlay).unwrap();
         let parts = DriverParts {
-            warm_bytes: crate::limits::WARM_ROWS_BYTES_MIN,
             replica,
             config: self.config.clone(),
             opened,

@@ -180,7 +180,6 @@ async fn run_with_store(
     let metrics = Arc::new(Metrics::new(Arc::clone(&names), node));
     let mut starts = opened.opened.start;
     let driver = spawn(DriverParts {
-        warm_bytes: crate::limits::WARM_ROWS_BYTES_MIN,
         replica: opened.replica,
         config: opened.config,
         opened: opened.opened,

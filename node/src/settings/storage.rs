@@ -6,7 +6,6 @@ use super::memory;
 use super::problem::{Problem, SettingsError};
 use super::source::Partial;
 use super::units::{Size, Span};
-use crate::limits::{ENGINE_CACHE_BYTES_MIN, WARM_ROWS_BYTES_MIN, WARM_SHARE_BYTES_MAX};
 use crate::store::Options;
 use crate::store::verify::Verification;
 
@@ -63,20 +62,10 @@ impl StorageSettings {
         })
     }
 
-    /// The size of the driver's cache of rows and votes.
-    pub(crate) fn warm_bytes(&self) -> usize {
-        WARM_ROWS_BYTES_MIN + self.warm_share() as usize
-    }
-
-    /// The part of `cache` that goes to that cache: a quarter of what the engine does not need.
-    fn warm_share(&self) -> u64 {
-        (self.cache_bytes.saturating_sub(ENGINE_CACHE_BYTES_MIN) / 4).min(WARM_SHARE_BYTES_MAX)
-    }
-
     /// The options with which the store is opened.
     pub fn options(&self) -> Options {
         Options {
-            cache_bytes: self.cache_bytes - self.warm_share(),
+            cache_bytes: self.cache_bytes,
             ..Options::default()
         }
     }
@@ -131,7 +120,7 @@ mod tests {
         let environment = || Partial::environment([("HANSA_CACHE".to_owned(), "64MiB".to_owned())]);
         let load = |flags, environment| {
             let storage = StorageSettings::load(flags, environment, file()).unwrap();
-            storage.options().cache_bytes + (storage.warm_bytes() - WARM_ROWS_BYTES_MIN) as u64
+            storage.options().cache_bytes
         };
         assert_eq!(load(flag("256MiB"), environment()), 256 << 20);
         assert_eq!(load(Partial::default(), environment()), 64 << 20);

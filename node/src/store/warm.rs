@@ -14,9 +14,8 @@ use hansa_consistency::key::is_index_entry;
 use hansa_consistency::layout::is_request_id_page;
 use hansa_consistency::port::Family;
 use hashbrown::HashTable;
-use hashbrown::hash_table::IntoIter;
 
-use crate::limits::WARM_ROWS_BYTES_MIN;
+use crate::limits::WARM_ROWS_BYTES_MAX;
 
 /// The approximate size of a cached record without its key and value, in bytes.
 const RECORD_BYTES: usize = 160;
@@ -34,14 +33,10 @@ struct Cached {
 type Generation = [HashTable<Cached>; 2];
 
 /// The cache. Its owner must report every write to the store, and must discard the cache when a write's outcome is unknown.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Warm {
     young: Generation,
     old: Generation,
-    /// The evicted records that are not freed yet. Freeing a large generation at once would stall the driver.
-    evicted: [IntoIter<Cached>; 2],
-    /// The size of both generations when they are full.
-    capacity: usize,
     /// The size of the young generation.
     bytes: usize,
     /// Randomly seeded, because clients choose the keys and could otherwise cause hash collisions.
@@ -65,33 +60,7 @@ fn length(value: Option<&Bytes>) -> usize {
     value.map_or(0, Bytes::len)
 }
 
-impl Default for Warm {
-    fn default() -> Warm {
-        Warm::new(WARM_ROWS_BYTES_MIN)
-    }
-}
-
-fn size_of_record(cached: &Cached) -> usize {
-    cached.key.len() + length(cached.value.as_ref()) + RECORD_BYTES
-}
-
 impl Warm {
-    /// Creates an empty cache of about this many bytes.
-    pub(crate) fn new(capacity: usize) -> Warm {
-        Warm {
-            young: Generation::default(),
-            old: Generation::default(),
-            evicted: Default::default(),
-            capacity,
-            bytes: 0,
-            hasher: RandomState::new(),
-        }
-    }
-
-    pub(crate) fn capacity(&self) -> usize {
-        self.capacity
-    }
-
     /// Returns `None` if the record is not cached, and `Some(None)` if it is known to be absent.
     pub(crate) fn get(&mut self, family: Family, key: &[u8]) -> Option<Option<Bytes>> {
         let family = position(family, key)?;
@@ -124,9 +93,8 @@ impl Warm {
         let hash = self.hasher.hash_one(key);
         let matches = |it: &Cached| it.hash == hash && *it.key == *key;
         if let Some(cached) = self.young[family].find_mut(hash, matches) {
-            let (new, old) = (length(value.as_ref()), length(cached.value.as_ref()));
-            (self.bytes, cached.value) = (self.bytes + new - old, value);
-            self.free_evicted(new.saturating_sub(old));
+            self.bytes = self.bytes + length(value.as_ref()) - length(cached.value.as_ref());
+            cached.value = value;
             self.rotate_if_full();
             return;
         }
@@ -139,32 +107,20 @@ impl Warm {
     }
 
     fn insert(&mut self, family: usize, cached: Cached) {
-        self.bytes += size_of_record(&cached);
-        self.free_evicted(size_of_record(&cached));
+        self.bytes += cached.key.len() + length(cached.value.as_ref()) + RECORD_BYTES;
         self.young[family].insert_unique(cached.hash, cached, |it| it.hash);
         self.rotate_if_full();
     }
 
-    /// Frees at least this many bytes, if that many are evicted.
-    fn free_evicted(&mut self, mut bytes: usize) {
-        let mut evicted = self.evicted.iter_mut().flatten();
-        while bytes > 0
-            && let Some(record) = evicted.next()
-        {
-            bytes = bytes.saturating_sub(size_of_record(&record));
-        }
-    }
-
     fn rotate_if_full(&mut self) {
-        if self.bytes > self.capacity / 2 {
+        if self.bytes > WARM_ROWS_BYTES_MAX / 2 {
             // Give the new generation the capacity of the current one. It will probably get as many records, so its tables will not have to
             // grow.
             let next = self
                 .young
                 .each_ref()
                 .map(|it| HashTable::with_capacity(it.len()));
-            let full = std::mem::replace(&mut self.young, next);
-            self.evicted = std::mem::replace(&mut self.old, full).map(HashTable::into_iter);
+            self.old = std::mem::replace(&mut self.young, next);
             self.bytes = 0;
         }
     }
@@ -194,15 +150,12 @@ mod tests {
     #[test]
     fn the_cache_keeps_used_records_and_stays_within_its_limit() {
         let mut warm = Warm::default();
-        let rows = 3 * WARM_ROWS_BYTES_MIN / 1000;
+        let rows = 3 * WARM_ROWS_BYTES_MAX / 1000;
         for number in 0..rows {
             warm.put(Family::Data, &number.to_be_bytes(), value(1000));
             let first = warm.get(Family::Data, &0_usize.to_be_bytes());
             assert_eq!(first, Some(value(1000)));
-            assert!(
-                (warm.young[0].len() + warm.old[0].len() + warm.evicted[0].len()) * 1000
-                    <= WARM_ROWS_BYTES_MIN
-            );
+            assert!((warm.young[0].len() + warm.old[0].len()) * 1000 <= WARM_ROWS_BYTES_MAX);
         }
         assert_eq!(warm.get(Family::Data, &1_usize.to_be_bytes()), None);
     }
@@ -210,7 +163,7 @@ mod tests {
     #[test]
     fn a_write_updates_a_cached_row_in_either_generation_but_does_not_add_a_row() {
         let mut warm = Warm::default();
-        warm.put(Family::Data, b"old", value(WARM_ROWS_BYTES_MIN));
+        warm.put(Family::Data, b"old", value(WARM_ROWS_BYTES_MAX));
         warm.put(Family::Data, b"young", None);
         for key in ["old", "young", "copied"] {
             warm.written(Family::Data, key.as_bytes(), value(2));
@@ -233,7 +186,7 @@ mod tests {
     fn an_overwritten_value_does_not_return_from_the_old_generation() {
         let mut warm = Warm::default();
         warm.put(Family::Data, b"a", value(1));
-        warm.put(Family::Data, b"b", value(WARM_ROWS_BYTES_MIN));
+        warm.put(Family::Data, b"b", value(WARM_ROWS_BYTES_MAX));
         assert_eq!(warm.old[0].len(), 2);
         warm.put(Family::Data, b"a", value(2));
         assert_eq!(warm.get(Family::Data, b"a"), Some(value(2)));

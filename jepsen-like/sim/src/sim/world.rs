@@ -796,7 +796,8 @@ impl World {
 
     /// Applies [`omit_small_values`](super::caps::omit_small_values), unless an unrelated mutant is on. Call it before the run starts.
     pub(super) fn omit_small_values(&mut self, seed: u64) {
-        if self.rules == Rules::default() || self.rules.broken(Mutant::OmittedValueUnchecked) {
+        let related = [Mutant::OmittedValueUnchecked, Mutant::RowChangeLosesVote];
+        if self.rules == Rules::default() || related.iter().any(|it| self.rules.broken(*it)) {
             super::caps::omit_small_values(&mut self.sizes.batches, seed, self.links.is_some());
         }
     }

@@ -140,20 +140,6 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    /// Creates a cache that keeps about this many bytes of recently used records.
-    pub(super) fn new(warm_bytes: usize) -> Cache {
-        Cache {
-            warm: Warm::new(warm_bytes),
-            ..Cache::default()
-        }
-    }
-
-    pub(super) fn clear(&mut self) {
-        *self = Cache::new(self.warm.capacity());
-    }
-}
-
-impl Cache {
     /// Records a write that the store has applied and that is no longer pending.
     pub(super) fn written(&mut self, family: Family, key: &[u8], value: Option<Bytes>) {
         if let Some(pin) = self.pins[family as usize].get_mut(key) {

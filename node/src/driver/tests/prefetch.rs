@@ -460,13 +460,7 @@ fn prefetching_pauses_at_its_memory_limit_while_the_driver_cannot_handle_events(
     let mailbox = Mailbox::new(MAILBOX_REQUEST_BYTES_MAX, MAILBOX_PEER_BYTES_MAX);
     let mailbox = Arc::new(mailbox);
     let meter = Meter::fixed(true);
-    let mut loader = Prefetch::start(
-        store.clone(),
-        Arc::clone(&mailbox),
-        meter,
-        crate::limits::WARM_ROWS_BYTES_MIN,
-    )
-    .unwrap();
+    let mut loader = Prefetch::start(store.clone(), Arc::clone(&mailbox), meter).unwrap();
 
     // Size the values so that one read on each thread reaches the memory limit, and queue one more read than there are threads.
     let value = Bytes::from(vec![0_u8; PREFETCH_AHEAD_BYTES_MAX / PREFETCH_THREADS_MAX]);

@@ -15,7 +15,7 @@ use crate::bench::turns::stop;
 const BUYERS_PER_REGION: usize = 10;
 const PRODUCTS: [&str; 3] = ["lamp", "desk", "chair"];
 const SUCCESS_PERCENT_MIN: f64 = 99.0;
-const PER_SECOND_MIN: f64 = 25.0;
+const PER_SECOND_MIN: f64 = 70.0;
 
 /// The result of the part.
 #[derive(Debug, Serialize)]
