@@ -247,15 +247,14 @@ impl Service {
                 let mut owners = lock(&self.transactions.owners);
                 owner = owners.note_forwarded_call(&hot.row, from, &status, now);
             }
-            let metrics = Arc::clone(&self.metrics);
-            let may_continue = move || {
-                if metrics.syncs_are_slow() {
-                    Err(not_here())
-                } else {
-                    Ok(())
+            match self.run_until_disk_is_slow(parsed, true).await {
+                Forwarded::Answered(result) => result,
+                Forwarded::Failed(applied) => {
+                    let mut failure = not_here();
+                    failure.applied = applied;
+                    Err(failure)
                 }
-            };
-            self.run_items(parsed, Vec::new(), may_continue).await
+            }
         };
         let outcome = match Caller::of_peer(from, request.caller).scope(served).await {
             Ok(reply) => Outcome::Committed(reply),
