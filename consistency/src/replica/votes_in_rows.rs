@@ -7,7 +7,8 @@
 //! * After any other change, the vote gets its state back. It is discarded if a later entry brings a higher ballot.
 //!
 //! A reference therefore always matches its row, is settled, and has no intents. A mismatch means that the row is damaged. The node then
-//! fetches the row from a peer, and has lost a vote if the fetched row does not match either.
+//! fetches the row from a peer, and has lost a vote if the fetched row does not match either. It recovers its votes once all other voters are
+//! up. Until then, it abstains only on that row.
 
 use bytes::Bytes;
 
@@ -27,13 +28,21 @@ use crate::replica::step::Step;
 use crate::value::State;
 use crate::version::{Ballot, Tag};
 
+fn is_strong(state: &State) -> bool {
+    state
+        .stamp()
+        .is_some_and(|it| matches!(it.tag, Tag::Strong(..)))
+}
+
 impl Replica {
     /// Whether a vote may refer to this state: a large register that a strong operation has written. Changes of other rows never read a slot.
     pub(crate) fn may_hold_vote(&self, state: &State) -> bool {
-        state.size() >= self.batches.caps.least_referenced_bytes
-            && state
-                .stamp()
-                .is_some_and(|it| matches!(it.tag, Tag::Strong(..)))
+        state.size() >= self.batches.caps.least_referenced_bytes && is_strong(state)
+    }
+
+    /// Like [`Replica::may_hold_vote`], for a state in a message. Its value may be a digest (`shared_values.rs`).
+    pub(crate) fn may_bring_voted_state(&self, state: &State) -> bool {
+        self.may_hold_vote(state) || (state.size() == size_of::<u128>() && is_strong(state))
     }
 
     /// Removes a large value from the row's vote, if the stored row `record` has it or has superseded it.
@@ -120,6 +129,16 @@ impl Replica {
         }
         let earlier = before.filter(|it| !is_kept && reference.refers_to(it));
         if earlier.is_none() && !is_kept && !self.votes_alone(row) {
+            // A node that stops voting is readmitted only with the help of all other voters.
+            let (now, shard) = (step.now.monotonic, row.shard());
+            let mut voters = self
+                .shards
+                .get(&shard)
+                .into_iter()
+                .flat_map(|it| it.voters().nodes());
+            if !voters.all(|it| self.is_voter_up(now, shard, it)) {
+                return Ok(());
+            }
             let what = "the row has lost the state of its accepted value".to_owned();
             let family = Family::Slot;
             return Err(Damaged { family, key, what });

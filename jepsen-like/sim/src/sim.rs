@@ -319,7 +319,7 @@ fn simulate(seed: u64, setup: Setup, rules: Rules, planned: &[Planned]) -> (Run,
     if setup.sizes.batches.caps != Sizes::default().batches.caps {
         world.cancel_in_any_seed(seed);
     }
-    world.omit_small_values(seed);
+    world.omit_small_values(seed, setup.differs);
     let versions = setup
         .differs
         .then(|| repair::differences::run_load(&mut world));

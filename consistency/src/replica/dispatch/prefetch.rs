@@ -281,7 +281,7 @@ impl Replica {
     /// The rows that an entry changes.
     fn prefetch_changes(&self, entry: &Entry, reads: &mut dyn Prefetcher) {
         for Change { row, state, .. } in &entry.changes {
-            self.prefetch_changed_row(row, self.may_hold_vote(state), reads);
+            self.prefetch_changed_row(row, self.may_bring_voted_state(state), reads);
         }
     }
 

@@ -188,7 +188,7 @@ impl Replica {
     }
 
     /// Whether a voter of a shard can be expected to vote. A partly confirmed peer does not report its shards, so it counts for all.
-    pub(super) fn is_voter_up(&self, now: Duration, shard: ShardId, node: NodeId) -> bool {
+    pub(crate) fn is_voter_up(&self, now: Duration, shard: ShardId, node: NodeId) -> bool {
         match node == self.me.node {
             true => self.votes_in(now, shard),
             false => self.peers.get(&node).is_some_and(|it| {

@@ -795,10 +795,15 @@ impl World {
     }
 
     /// Applies [`omit_small_values`](super::caps::omit_small_values), unless an unrelated mutant is on. Call it before the run starts.
-    pub(super) fn omit_small_values(&mut self, seed: u64) {
+    pub(super) fn omit_small_values(&mut self, seed: u64, rewrites_rows: bool) {
         let related = [Mutant::OmittedValueUnchecked, Mutant::RowChangeLosesVote];
         if self.rules == Rules::default() || related.iter().any(|it| self.rules.broken(*it)) {
+            let referenced = self.sizes.batches.caps.least_referenced_bytes;
             super::caps::omit_small_values(&mut self.sizes.batches, seed, self.links.is_some());
+            // Rewriting rows on all replicas at once would also destroy every vote that refers to them.
+            if rewrites_rows {
+                self.sizes.batches.caps.least_referenced_bytes = referenced;
+            }
         }
     }
 

@@ -229,6 +229,7 @@ mod tests {
             writable: standing != Standing::Lost,
             standing,
             strong_available: true,
+            quorum_round_trip: None,
             store_sequence: 0,
             hlc: Hlc(1),
             present_ms: 0,

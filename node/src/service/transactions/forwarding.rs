@@ -28,12 +28,9 @@ use crate::settings::Names;
 /// The errors of an owner that has only waited too long for the rows.
 const WAITED: [Reason; 2] = [Reason::Contended, Reason::DeadlineExceeded];
 
-/// The result of running a call on one node.
-enum Forwarded {
-    Answered(Result<v1::TransactReply, Failure>),
-    /// Another node must run the call. The value says whether the owner may still commit it.
-    Failed(Applied),
-}
+/// The result of running a call on one node: the reply to the client, or else another node must run the call. The error says whether
+/// the first node may still commit it.
+type Run = Result<Result<v1::TransactReply, Failure>, Applied>;
 
 /// Whether another node may run a call, as far as its keyspaces and its size go.
 pub(super) fn may_leave(names: &Names, parsed: &ParsedTransaction) -> bool {
@@ -66,24 +63,21 @@ impl Service {
         let result = loop {
             let is_disk_slow = self.metrics.syncs_are_slow();
             let forward = self.choose_owner(names, &mut parsed.call, is_disk_slow);
-            let applied = if let Some(forward) = forward {
-                match self
-                    .forward_transaction(names, &parsed.call, forward, request.clone())
-                    .await
-                {
-                    Forwarded::Answered(result) => break result,
-                    Forwarded::Failed(applied) => applied,
+            let run = match forward {
+                Some(it) => {
+                    self.forward_transaction(names, &parsed.call, it, request.clone())
+                        .await
                 }
-            } else {
-                // A call leaves once if the disk becomes slow while the call waits for its next attempt.
-                let watches_disk = std::mem::take(&mut may_move) && !is_disk_slow;
-                match self
-                    .run_until_disk_is_slow(parsed.clone(), watches_disk)
-                    .await
-                {
-                    Forwarded::Answered(result) => break result,
-                    Forwarded::Failed(applied) => applied,
+                None => {
+                    // A call leaves once if the disk becomes slow while the call waits for its next attempt.
+                    let watches_disk = std::mem::take(&mut may_move) && !is_disk_slow;
+                    self.run_until_disk_is_slow(parsed.clone(), watches_disk)
+                        .await
                 }
+            };
+            let applied = match run {
+                Ok(result) => break result,
+                Err(applied) => applied,
             };
             if applied != Applied::No {
                 (is_in_doubt, parsed.call.may_be_retry) = (true, true);
@@ -111,7 +105,7 @@ impl Service {
         self: &Arc<Service>,
         parsed: ParsedTransaction,
         watches_disk: bool,
-    ) -> Forwarded {
+    ) -> Run {
         let (metrics, has_left) = (Arc::clone(&self.metrics), Arc::new(AtomicBool::new(false)));
         let leaves = Arc::clone(&has_left);
         let result = self.run_items(parsed, Vec::new(), move || {
@@ -122,8 +116,8 @@ impl Service {
             Ok(())
         });
         match result.await {
-            Err(failure) if has_left.load(Ordering::Relaxed) => Forwarded::Failed(failure.applied),
-            result => Forwarded::Answered(result),
+            Err(failure) if has_left.load(Ordering::Relaxed) => Err(failure.applied),
+            result => Ok(result),
         }
     }
 
@@ -150,11 +144,11 @@ impl Service {
         call: &Call,
         forward: Forward,
         mut transaction: v1::TransactRequest,
-    ) -> Forwarded {
+    ) -> Run {
         let owners = &self.transactions.owners;
         let fail = |applied| {
             lock(owners).note_failure(forward.to, self.driver.monotonic());
-            Forwarded::Failed(applied)
+            Err(applied)
         };
         let Some(channel) = self.neighbours().get(forward.to) else {
             return fail(Applied::No);
@@ -202,7 +196,7 @@ impl Service {
             let (owner, now) = (names.node(&reply.owner), self.driver.monotonic());
             lock(owners).note_reply(&call.targets[at].row, owner, now);
         }
-        Forwarded::Answered(result)
+        Ok(result)
     }
 
     /// Turns an owner's reply into that of this node.
@@ -247,14 +241,12 @@ impl Service {
                 let mut owners = lock(&self.transactions.owners);
                 owner = owners.note_forwarded_call(&hot.row, from, &status, now);
             }
-            match self.run_until_disk_is_slow(parsed, true).await {
-                Forwarded::Answered(result) => result,
-                Forwarded::Failed(applied) => {
-                    let mut failure = not_here();
-                    failure.applied = applied;
-                    Err(failure)
-                }
-            }
+            let run = self.run_until_disk_is_slow(parsed, true).await;
+            run.unwrap_or_else(|applied| {
+                let mut failure = not_here();
+                failure.applied = applied;
+                Err(failure)
+            })
         };
         let outcome = match Caller::of_peer(from, request.caller).scope(served).await {
             Ok(reply) => Outcome::Committed(reply),

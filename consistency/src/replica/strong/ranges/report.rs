@@ -201,8 +201,12 @@ impl Replica {
         let Some(stored) = step.get(Family::Slot, &layout::slot(row, layout::ACCEPTED))? else {
             return Ok(RowStatus::Settled);
         };
-        if VoteInRow::of_record(&stored).is_some() {
-            return Ok(record.map_or(RowStatus::Settled, |_| RowStatus::Chosen));
+        if let Some(reference) = VoteInRow::of_record(&stored) {
+            return Ok(match record {
+                Some(it) if reference.refers_to(&it.state) => RowStatus::Chosen,
+                // The row is damaged, which its strong read reports.
+                _ => RowStatus::Unsettled,
+            });
         }
         let Accepted { ballot, value } =
             Accepted::from_slot_record(&stored).map_err(|it| damaged(Family::Slot, &it))?;
